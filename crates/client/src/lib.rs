@@ -45,6 +45,7 @@ mod browse;
 mod client;
 mod cluster;
 mod codec;
+mod comparison;
 mod connection;
 mod connector;
 mod election;

@@ -487,6 +487,9 @@ pub struct Recovery {
     /// Whether that data is an earlier cluster's.
     #[prost(bool, tag = "6")]
     pub is_restore: bool,
+    /// The revision advances by at least this amount, even if `revision_bump` names a revision that is closer.
+    #[prost(uint64, tag = "10")]
+    pub least_bump: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Restore {
@@ -512,7 +515,7 @@ pub struct Replica {
 pub struct Request {
     #[prost(
         oneof = "request::Kind",
-        tags = "1, 2, 7, 8, 9, 12, 13, 14, 3, 4, 5, 6, 10, 11, 15"
+        tags = "1, 20, 2, 7, 8, 9, 12, 13, 14, 3, 4, 5, 6, 10, 11, 15"
     )]
     pub kind: ::core::option::Option<request::Kind>,
 }
@@ -522,6 +525,9 @@ pub mod request {
     pub enum Kind {
         #[prost(message, tag = "1")]
         Report(super::ReportRequest),
+        /// Has the receiver fetch the report of a member that the sender cannot reach.
+        #[prost(message, tag = "20")]
+        RelayReport(super::RelayReport),
         /// To the leader of a keyspace.
         #[prost(message, tag = "2")]
         GroupChange(super::GroupChange),
@@ -716,6 +722,14 @@ pub struct UploadState {
     pub has_auth: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RelayReport {
+    #[prost(uint64, tag = "1")]
+    pub member_id: u64,
+    /// As in ReportRequest.
+    #[prost(uint32, optional, tag = "2")]
+    pub keyspace_id: ::core::option::Option<u32>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportRequest {
     /// Limits the report to one keyspace.
     #[prost(uint32, optional, tag = "1")]
@@ -819,6 +833,9 @@ pub struct Leadership {
     pub is_joint: bool,
     #[prost(message, repeated, tag = "3")]
     pub members: ::prost::alloc::vec::Vec<GroupMember>,
+    /// As KeyspaceStatus.history_id.
+    #[prost(fixed64, tag = "10")]
+    pub history_id: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GroupMember {

@@ -518,6 +518,13 @@ pub struct MemberReportResponse {
     /// keyspace, for all keyspaces together.
     #[prost(bool, tag = "15")]
     pub is_overloaded: bool,
+    /// Identifies the history that this member has of the keyspace, and changes with each recovery. 0 if unknown.
+    #[prost(uint64, tag = "20")]
+    pub history_id: u64,
+    /// Whether authentication is on, and the peer listeners accept the certificates of clients. Set only in the default
+    /// keyspace.
+    #[prost(bool, tag = "21")]
+    pub accepts_clients_as_peers: bool,
 }
 /// A bucket of a latency histogram. Buckets are in ascending order, and empty ones are omitted.
 #[non_exhaustive]
@@ -2412,6 +2419,9 @@ pub struct KeyspaceStatus {
     /// How much of its quota the fullest replica uses, in thousandths. Unset if no replica reports a quota.
     #[prost(uint64, optional, tag = "23")]
     pub quota_permille: ::core::option::Option<u64>,
+    /// Identifies the history that the leader continues, and changes with each recovery. 0 if unknown.
+    #[prost(uint64, tag = "30")]
+    pub history_id: u64,
 }
 /// An alarm that has not been cleared in a keyspace.
 #[non_exhaustive]
@@ -4306,7 +4316,8 @@ pub struct RecoverRequest {
     /// Only describes the recovery.
     #[prost(bool, tag = "1")]
     pub dry_run: bool,
-    /// For each split brain, the `timeline` of the side to keep. The other sides go to the trash.
+    /// The sides to keep of a split brain. A member's name selects that member's side in every keyspace, and a side's
+    /// `timeline` selects only that side. The other sides go to the trash.
     #[prost(string, repeated, tag = "2")]
     pub keep: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// From a dry run. If it is set and the plan is now another one, the call fails and changes nothing.
@@ -4316,6 +4327,10 @@ pub struct RecoverRequest {
     /// that backup.
     #[prost(string, tag = "4")]
     pub from_url: ::prost::alloc::string::String,
+    /// The keyspaces that the caller has seen serving on other members. They have an obstacle if they seem to have lost
+    /// their quorum, because a recovery would cause a split brain.
+    #[prost(string, repeated, tag = "10")]
+    pub serving_elsewhere: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -4368,7 +4383,7 @@ pub struct KeyspaceRecovery {
 #[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TimelineSide {
-    /// In hexadecimal.
+    /// The side's ID, in hexadecimal. It differs in each keyspace, and from the IDs of a backup's timelines.
     #[prost(string, tag = "1")]
     pub timeline: ::prost::alloc::string::String,
     /// The names of the members that have it.
@@ -4385,6 +4400,13 @@ pub struct TimelineSide {
     pub is_serving: bool,
     #[prost(bool, tag = "7")]
     pub is_kept: bool,
+    /// What to call it, also in `keep`: one of its members, or its ID if they all have namesakes on another side. A named
+    /// keyspace that is split as the default keyspace is has the same names.
+    #[prost(string, tag = "10")]
+    pub name: ::prost::alloc::string::String,
+    /// The size of its largest replica, which is the most that a member needs for its trash. 0 if unknown.
+    #[prost(uint64, tag = "11")]
+    pub disk_bytes: u64,
 }
 #[non_exhaustive]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -1,6 +1,6 @@
 //! Types for the states that the API sends as text. Only this module knows their spellings.
 
-use crate::quorate_v1::{KeyspaceStatus, ReplicaStatus};
+use crate::quorate_v1::{KeyspaceStatus, ReplicaStatus, TimelineSide};
 
 macro_rules! spelled {
     ($(#[$doc:meta])* $name:ident { $($variant:ident = $text:literal,)* }) => {
@@ -98,6 +98,14 @@ impl ReplicaStatus {
     /// Whether it responds, whatever its role.
     pub fn is_running(&self) -> bool {
         matches!(self.role(), ReplicaRole::Leader | ReplicaRole::Follower | ReplicaRole::Learner)
+    }
+}
+
+#[doc(hidden)]
+impl TimelineSide {
+    /// Its name, or its ID if it comes from version 0.3.0.
+    pub fn label(&self) -> &str {
+        if self.name.is_empty() { &self.timeline } else { &self.name }
     }
 }
 

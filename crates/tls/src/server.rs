@@ -4,7 +4,7 @@
 //! returned to the caller. Session resumption is disabled, so every connection is checked against the current files.
 //! Established connections stay open when the files change.
 
-use crate::certificate::Certificate;
+use crate::certificate::{Certificate, decode};
 use crate::client_ca::{ClientCa, TenantChain, TenantVerifier};
 use crate::handshake::{Counts, HandshakeError, Reason};
 use crate::handshake_limit::HandshakeLimiter;
@@ -94,6 +94,8 @@ struct Inner {
 pub(crate) struct Loaded {
     pub chain: Vec<CertificateDer<'static>>,
     pub verifier: Arc<dyn ClientCertVerifier>,
+    /// The CA file's certificates. Empty without one.
+    ca_file: Vec<CertificateDer<'static>>,
     config: Arc<rustls::ServerConfig>,
     expiry: Expiry,
 }
@@ -118,6 +120,21 @@ impl Server {
             log_limit: LogLimit::default(),
         };
         Ok(Self { inner: Arc::new(inner) })
+    }
+
+    /// Whether it trusts a CA of `other`'s clients, and has no allow list that would keep them out. Checks the files, so
+    /// it may block on the disk.
+    #[doc(hidden)]
+    pub fn accepts_clients_of(&self, other: &Self) -> bool {
+        let (
+            ClientCertificates::Required { trusted, allowed: Allowed::Everybody, .. },
+            ClientCertificates::Required { trusted: trusted_by_other, .. },
+        ) = (&self.inner.options.clients, &other.inner.options.clients)
+        else {
+            return false;
+        };
+        let [own, others] = [self, other].map(Self::current);
+        trusted == trusted_by_other || others.ca_file.iter().any(|ca| own.ca_file.iter().any(|own| covers(own, ca)))
     }
 
     /// Performs the handshake over `io`. `remote` is the client's address, or `None` for a Unix socket. Returns the
@@ -270,6 +287,14 @@ impl std::fmt::Debug for Server {
     }
 }
 
+/// Whether a certificate from the CA `other` can be verified with `trusted`: they have one key, or `other` is an
+/// intermediate below it. Unrelated roots may have the same name.
+fn covers(trusted: &[u8], other: &[u8]) -> bool {
+    let (Ok(trusted), Ok(other)) = (decode(trusted), decode(other)) else { return false };
+    let is_intermediate = other.issuer() == trusted.subject() && other.issuer() != other.subject();
+    is_intermediate || other.public_key().raw == trusted.public_key().raw
+}
+
 fn load(options: &ServerOptions) -> Result<Loaded, Error> {
     let provider = options.policy.provider();
     let mut ca_file = Vec::new();
@@ -290,7 +315,7 @@ fn load(options: &ServerOptions) -> Result<Loaded, Error> {
     let chain = certified.cert.clone();
     let expiry = Expiry::new(&chain, &ca_file);
     let config = configure(options, verifier.clone(), Arc::new(SingleCertAndKey::from(certified)))?;
-    Ok(Loaded { chain, verifier, config, expiry })
+    Ok(Loaded { chain, verifier, ca_file, config, expiry })
 }
 
 fn configure(

@@ -111,7 +111,7 @@ async fn slow_fsyncs_are_measured() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replaced_peer_certificate_is_reported_without_a_handshake() {
+async fn a_replaced_peer_certificate_and_a_shared_ca_are_reported_without_a_handshake() {
     if Quorate::find().is_none() {
         return;
     }
@@ -127,6 +127,13 @@ async fn a_replaced_peer_certificate_is_reported_without_a_handshake() {
     checker.wait_for(&tls, CRITICAL, "member m0 has a peer certificate that has expired");
     cluster.write(&cluster.ca.issue("peer", &["127.0.0.1"]), "peer");
     checker.wait_for(&tls, OK, "1 of 1 voters up");
+
+    // Clients and peers have one CA here, which matters once clients have limited permissions.
+    for command in ["user add root:secret", "user add server --no-password", "auth enable"] {
+        let words: Vec<_> = command.split(' ').chain(["--endpoints", &checker.endpoints]).chain(tls).collect();
+        checker.quorate.run(&words).unwrap();
+    }
+    checker.wait_for(&tls, WARNING, "member m0 accepts a client's certificate as a peer's");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

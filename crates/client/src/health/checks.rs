@@ -52,7 +52,7 @@ checks! {
     SplitBrain = "split_brain",
     /// The trash is not empty.
     Trash = "trash",
-    /// A member has TLS files that its peers will reject, or that it cannot load.
+    /// A member has TLS files that its peers will reject, that it cannot load, or that let clients in as peers.
     Tls = "tls",
     /// Only some members encrypt their data.
     Encryption = "encryption",

@@ -9,7 +9,7 @@ use super::evaluate::Evaluator;
 use super::{Check, Severity};
 
 /// The most keyspaces that one finding names.
-pub(super) const NAMES_MAX: usize = 10;
+const NAMES_MAX: usize = 10;
 
 const REMEDY: &str = "Run `quorate keyspace list` for all problems";
 const OUTAGE_REMEDY: &str = "Run `quorate keyspace list` for all problems. If the members are up, this may be an \
@@ -120,16 +120,22 @@ impl Evaluator<'_> {
         problem: &str,
         remedy: &'static str,
     ) {
-        let names: Vec<_> = keyspaces.iter().take(NAMES_MAX).map(|it| it.name.as_str()).collect();
-        let names = names.join(", ");
-        let subject = match keyspaces.len() {
-            0 => return,
-            1 => format!("keyspace {names} has"),
-            2..=NAMES_MAX => format!("keyspaces {names} have"),
-            count => format!("keyspaces {names} and {} more have", count - NAMES_MAX),
-        };
-        self.add(severity, check, format!("{subject} {problem}"), remedy);
+        if let Some(subject) = keyspaces_have(keyspaces) {
+            self.add(severity, check, format!("{subject} {problem}"), remedy);
+        }
     }
+}
+
+/// The start of a sentence, such as "keyspaces a, b have". `None` if there are none.
+pub(super) fn keyspaces_have(keyspaces: &[&KeyspaceStatus]) -> Option<String> {
+    let names: Vec<_> = keyspaces.iter().take(NAMES_MAX).map(|it| it.name.as_str()).collect();
+    let names = names.join(", ");
+    Some(match keyspaces.len() {
+        0 => return None,
+        1 => format!("keyspace {names} has"),
+        2..=NAMES_MAX => format!("keyspaces {names} have"),
+        count => format!("keyspaces {names} and {} more have", count - NAMES_MAX),
+    })
 }
 
 fn has_only_alarms(keyspace: &KeyspaceStatus) -> bool {

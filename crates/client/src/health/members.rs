@@ -10,7 +10,8 @@ use super::{Check, Finding, Liveness, MemberObservation, Report, Severity};
 
 const SECONDS_PER_DAY: i64 = 86_400;
 
-/// A recovery skips at least 2^40 log indexes, so a difference beyond this is not a number of entries.
+/// A recovery skips at least 2^40 log indexes, so a difference beyond this is not a number of entries. This shows a
+/// recovery where a member's history is not known.
 const LAG_MAX: u64 = 1 << 39;
 
 impl Evaluator<'_> {
@@ -63,7 +64,15 @@ impl Evaluator<'_> {
     }
 
     fn lag(&mut self, member: &MemberObservation) {
-        let committed = self.observation.members.iter().map(|member| member.committed_index).max().unwrap_or(0);
+        let members = &self.observation.members;
+        if members.iter().any(|leader| leader.is_leader && have_different_histories(member, leader)) {
+            let problem = "has another history than the leader".to_owned();
+            let remedy = "Repair its connection to the leader, and keep its data directory. After a recovery, it first \
+                          has to copy the data";
+            return self.flag(Severity::Warning, Check::Lag, member.label(), problem, remedy);
+        }
+        let comparable = members.iter().filter(|other| !have_different_histories(member, other));
+        let committed = comparable.map(|other| other.committed_index).max().unwrap_or(0);
         let lag = committed.saturating_sub(member.applied_index);
         if lag > LAG_MAX {
             let problem = "does not have the recovered data yet".to_owned();
@@ -109,6 +118,12 @@ impl Evaluator<'_> {
                         format!("has a TLS problem: {problem}"),
                         remedy,
                     );
+                }
+                if report.accepts_clients_as_peers {
+                    let problem =
+                        "accepts a client's certificate as a peer's, which bypasses authentication".to_owned();
+                    let remedy = "Restart it with --peer-cert-allowed-cn, or give the peers a CA of their own";
+                    self.flag(Severity::Warning, Check::Tls, member.label(), problem, remedy);
                 }
                 for certificate in &report.certificates {
                     self.certificate(member, certificate);
@@ -181,6 +196,12 @@ impl Evaluator<'_> {
         let problem = format!("has a {} {kind} that {when}", certificate.side.replace('_', " "));
         self.flag(severity, Check::Certificate, member.label(), problem, remedy);
     }
+}
+
+/// False if either is not known.
+fn have_different_histories(a: &MemberObservation, b: &MemberObservation) -> bool {
+    let (Report::Received(a), Report::Received(b)) = (&a.report, &b.report) else { return false };
+    a.history_id != 0 && b.history_id != 0 && a.history_id != b.history_id
 }
 
 /// Rounded to a tenth, so that the value shown is the value compared.

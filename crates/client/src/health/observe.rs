@@ -10,6 +10,7 @@ use quorate_proto::quorate_v1::{
 use quorate_proto::state::{MemberError, without_alarms};
 
 use super::{Liveness, MemberObservation, Observation, Report};
+use crate::comparison::{Sighting, describe_rivals, merge};
 use crate::{Client, Error};
 
 /// How the standard library reports a failed name lookup. It has no error kind for that.
@@ -57,6 +58,21 @@ impl Probe {
     fn is_starting(&self) -> bool {
         self.status.errors.iter().any(|error| error == NOT_READY)
             && (self.status.is_learner || self.read_error.is_some())
+    }
+
+    /// Whether the member of `other` responds to this one.
+    fn reaches(&self, other: &Self) -> bool {
+        let has_responded = |peer: &MemberHealth| peer.id == other.member_id() && !peer.engine.is_empty();
+        self.member_id() == other.member_id() || self.peers.iter().any(has_responded)
+    }
+
+    /// The selected keyspace, if a quorum has confirmed this endpoint's read.
+    fn sighting(&self) -> Option<Sighting<'_>> {
+        let Report::Received(report) = &self.report else { return None };
+        let own = self.members.iter().filter(|member| member.id == self.member_id());
+        let members = own.map(|member| member.name.as_str()).collect();
+        let sighting = Sighting { history_id: report.history_id, leader_id: self.status.leader, members };
+        self.read_error.is_none().then_some(sighting)
     }
 
     async fn keyspaces(&self) -> Result<Vec<KeyspaceStatus>, Error> {
@@ -132,6 +148,11 @@ impl Client {
             members.push(observed);
         }
         members.sort_by(|a, b| a.name.cmp(&b.name));
+        // A tenant cannot list the keyspaces, so the members carry this, as they do a split brain that they see.
+        let split_brain = describe_rivals(&probes.iter().filter_map(Probe::sighting).collect::<Vec<_>>());
+        for member in members.iter_mut().filter(|member| member.is_leader) {
+            member.errors.extend(split_brain.clone());
+        }
         let quorum_error = quorum_error(&probes);
         let mut failed_endpoints: Vec<_> = failures.into_iter().map(|(url, error)| (url, error.to_string())).collect();
         if quorum_error.is_none() {
@@ -145,7 +166,7 @@ impl Client {
             failed_endpoints,
             foreign_endpoints,
             alarms: best.status.errors.iter().filter_map(|error| parse_alarm(error)).collect(),
-            keyspaces: best.keyspaces().await,
+            keyspaces: compare_keyspaces(best, &probes).await,
         })
     }
 
@@ -199,6 +220,17 @@ impl Client {
         let parse = |url| crate::endpoints::parse(url, &self.transport.tls).ok();
         a == b || parse(a).is_some_and(|a| Some(a) == parse(b))
     }
+}
+
+/// Each list makes a member query all others, so only the endpoints that `best` cannot speak for are asked too.
+async fn compare_keyspaces(best: &Probe, probes: &[Probe]) -> Result<Vec<KeyspaceStatus>, Error> {
+    let mut lists = vec![best.keyspaces()];
+    for probe in probes.iter().filter(|probe| !best.reaches(probe)) {
+        lists.push(probe.keyspaces());
+    }
+    let mut lists = join_all(lists).await;
+    let own = lists.remove(0)?;
+    Ok(merge(own, &lists.into_iter().flatten().flatten().collect::<Vec<_>>()))
 }
 
 /// Keeps the probes of the cluster that most endpoints belong to, or of the first in a tie, and returns the other URLs.

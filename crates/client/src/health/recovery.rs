@@ -3,7 +3,7 @@
 use quorate_proto::state::MemberError;
 
 use super::evaluate::Evaluator;
-use super::keyspaces::NAMES_MAX;
+use super::keyspaces::keyspaces_have;
 use super::{Check, Severity};
 
 const REMEDY: &str = "`quorate recover --dry-run` compares the sides. The one that you do not keep goes to the trash";
@@ -51,11 +51,12 @@ impl Evaluator<'_> {
         if let Some(description) = reported {
             self.add(Severity::Critical, Check::SplitBrain, format!("the keyspace has a {description}"), REMEDY);
         }
-        let (described, others) = split.split_at(split.len().min(NAMES_MAX));
-        for keyspace in described {
-            let message = format!("keyspace {} has a {}", keyspace.name, keyspace.split_brain.trim_end_matches('.'));
-            self.add(Severity::Critical, Check::SplitBrain, message, REMEDY);
+        // One event usually splits all keyspaces alike, so only the first is described.
+        let Some((first, others)) = split.split_first() else { return };
+        let mut message = format!("keyspace {} has a {}", first.name, first.split_brain.trim_end_matches('.'));
+        if let Some(subject) = keyspaces_have(others) {
+            message += &format!(". The {subject} a split brain too");
         }
-        self.flag_keyspaces(Severity::Critical, Check::SplitBrain, others, "a split brain too", REMEDY);
+        self.add(Severity::Critical, Check::SplitBrain, message, REMEDY);
     }
 }

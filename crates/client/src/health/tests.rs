@@ -103,6 +103,21 @@ fn each_problem_has_a_severity_and_a_summary() {
             |o| o.members[0].committed_index = 1 << 40,
             "WARNING member a does not have the recovered data yet (and 2 more)",
         ),
+        (
+            |o| {
+                let Report::Received(of_leader) = &mut o.members[0].report else { panic!("a has a report") };
+                of_leader.history_id = 1;
+                report(o).history_id = 2;
+                (o.members[1].committed_index, o.members[1].applied_index) = (1 << 40, 1 << 40);
+                o.members.pop();
+            },
+            "WARNING member b has another history than the leader",
+        ),
+        (|o| report(o).history_id = 2, "OK 3 of 3 voters up, leader a"),
+        (
+            |o| report(o).accepts_clients_as_peers = true,
+            "WARNING member b accepts a client's certificate as a peer's, which bypasses authentication",
+        ),
         (|o| fill_keyspace(o, 800), "OK 3 of 3 voters up, leader a"),
         (|o| fill_keyspace(o, 801), "WARNING keyspace shop has used over 80% of the quota"),
         (|o| fill_keyspace(o, 901), "CRITICAL keyspace shop has used over 90% of the quota"),
@@ -295,6 +310,22 @@ fn a_split_brain_comes_first_and_silences_advice_that_would_destroy_a_side() {
     for advice in ["replace", "empty data directory", "restart"] {
         assert!(findings.iter().all(|finding| !finding.remedy.contains(advice)), "{findings:?}");
     }
+}
+
+#[test]
+fn a_split_brain_of_many_keyspaces_is_one_finding() {
+    let keyspaces = (0..100).map(|number| {
+        let mut keyspace = KeyspaceStatus::default();
+        keyspace.name = format!("k{number}");
+        keyspace.split_brain = "split brain: two sides".into();
+        keyspace
+    });
+    let observation = Observation { keyspaces: Ok(keyspaces.collect()), ..healthy() };
+    assert_eq!(
+        evaluate(&observation, &Thresholds::default()).summary,
+        "keyspace k0 has a split brain: two sides. The keyspaces k1, k2, k3, k4, k5, k6, k7, k8, k9, k10 and 89 more \
+         have a split brain too"
+    );
 }
 
 #[test]

@@ -262,6 +262,12 @@ impl Node {
         has_keyspaces(&self.running().group.state.store)
     }
 
+    /// Identifies this replica's history, and changes with each recovery. 0 if it is not known.
+    #[cfg_attr(not(api_check), doc(hidden))]
+    pub fn history_id(&self) -> u64 {
+        self.running().group.history_id()
+    }
+
     fn with_replica(&self, replica: Arc<Replica>) -> Self {
         let caller = self.caller_in(replica.group.state.keyspace_id);
         Self { default: LocalKeyspace { running: self.default.running.clone(), replica, caller } }

@@ -35,7 +35,7 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// The caller lacks the root role; [`KeyspaceError::Invalid`] for an unknown timeline; [`KeyspaceError::Placement`]
+    /// The caller lacks the root role; [`KeyspaceError::Invalid`] for an unknown side; [`KeyspaceError::Placement`]
     /// if the members changed meanwhile. A keyspace that cannot be recovered is no error, but has an
     /// [obstacle](crate::KeyspaceRecovery::obstacle).
     pub async fn recover(&self, request: RecoverRequest) -> Result<RecoverResponse, KeyspaceError> {

@@ -2,8 +2,9 @@
 
 use crate::env::Env;
 use crate::raft;
+use quorate_core::Revision;
 use quorate_proto::fleet_v1::{Fork, ForkCause, KeyspaceRecord, LogPosition, Recovery};
-use quorate_storage::Store;
+use quorate_storage::{Store, bump_amount};
 
 /// Why a listed replica must not run, although its files may be intact. A recovery can still choose it.
 pub(crate) fn disqualification(record: &KeyspaceRecord, id: u32, first_trusted_id: u32) -> Option<&'static str> {
@@ -21,6 +22,12 @@ pub(super) fn due_recovery(record: &KeyspaceRecord, id: u32, store: &Store) -> O
     record
         .recovery
         .filter(|recovery| recovery.replica_id == id && applied().index < recovery.start.unwrap_or_default().index)
+}
+
+/// The bump with which `recovery` continues from data at `revision`.
+pub(crate) fn bump_for(recovery: Recovery, revision: Revision) -> u64 {
+    let is_too_small = bump_amount(revision, recovery.revision_bump) < recovery.least_bump;
+    if is_too_small { recovery.least_bump } else { recovery.revision_bump }
 }
 
 /// A fork that begins now, with a new ID.

@@ -31,6 +31,10 @@ impl Fleet {
                     ..Default::default()
                 });
             }
+            Kind::RelayReport(request) => {
+                let report = self.surveyor.fetch_report(request.member_id, request.keyspace_id).await;
+                return Ok(pb::Response { report, ..Default::default() });
+            }
             Kind::Pulse(pulse) => {
                 return Ok(answer_pulse(&self.replicas, &pulse));
             }

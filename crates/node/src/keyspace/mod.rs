@@ -47,6 +47,7 @@ use crate::peer::Peers;
 use crate::raft::{
     AppliedReply, ProposeError, RaftGroup, RaftOptions, Role, entry_body, is_client_write, is_on_user_data, last_of,
 };
+use crate::timeline::history;
 use archive_hold::ArchiveHold;
 pub(crate) use archive_hold::Backup;
 use bytes::Bytes;
@@ -233,6 +234,11 @@ impl Group {
             (Some(_), true) => self.raft.since_quorum_ack().or_else(|| self.raft.since_contact()),
             (Some(_), false) => self.raft.since_contact(),
         }
+    }
+
+    /// The ID of the replica's timeline, or 0 if that is not known.
+    pub(crate) fn history_id(&self) -> u64 {
+        history::read(&self.state.store.membership()).map_or(0, |history| history::timeline_id(&history))
     }
 
     /// Why the replica is held out of service, as an error message for clients.

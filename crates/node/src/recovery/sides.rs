@@ -109,15 +109,12 @@ impl Kin<'_> {
     pub fn split_brain(&self, now_ms: u64) -> Option<String> {
         let sides = Some(self.sides()).filter(|sides| sides.len() > 1)?;
         let sides = self.describe(&sides, now_ms).into_iter().map(|side| {
-            let TimelineSide { timeline, members, description, revision, keys, is_serving, .. } = side;
+            let TimelineSide { members, description, revision, keys, is_serving, .. } = side;
             let state = if is_serving { "serves" } else { "is out of service" };
-            format!(
-                "timeline {timeline} on {} {state} at revision {revision} (keys: {keys}; {description})",
-                members.join(", ")
-            )
+            format!("the side on {} {state} at revision {revision} (keys: {keys}; {description})", members.join(", "))
         });
         Some(format!(
-            "{SPLIT_BRAIN} {}. All of them keep their data; choose one with `quorate recover --keep TIMELINE`",
+            "{SPLIT_BRAIN} {}. All of them keep their data; choose one with `quorate recover --keep MEMBER`",
             sides.collect::<Vec<_>>().join(", and ")
         ))
     }

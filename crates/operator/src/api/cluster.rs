@@ -210,7 +210,7 @@ pub struct RecoveryRequest {
     /// Only writes the plan to the status.
     #[schemars(extend("default" = false))]
     pub dry_run: bool,
-    /// For each split brain, the timeline to keep. The other sides go to the trash.
+    /// For each split brain, the side to keep. The other sides go to the trash.
     #[schemars(inner(pattern("^[0-9a-f]+$")), extend("default" = []))]
     pub keep: Vec<String>,
 }

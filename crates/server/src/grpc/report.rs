@@ -70,6 +70,7 @@ fn report(shared: &SharedState, node: &Node) -> pb::MemberReportResponse {
     report.quota_used_bytes = quota.used_bytes;
     report.quota_bytes = quota.limit_bytes;
     report.fsync_latency_micros = u64::try_from(fsync_latency.as_micros()).unwrap_or(u64::MAX);
+    report.history_id = node.history_id();
     report.is_encrypted = node.is_encrypted();
     report.is_default_keyspace = node.keyspace_name() == DEFAULT_KEYSPACE;
     if report.is_default_keyspace {
@@ -109,6 +110,7 @@ fn report(shared: &SharedState, node: &Node) -> pb::MemberReportResponse {
     // They name files and hosts, which a tenant must not see.
     if report.is_default_keyspace {
         report.tls_problems = tls::problems(&shared.security);
+        report.accepts_clients_as_peers = node.auth().enabled() && shared.security.accepts_clients_as_peers();
     }
     report
 }

@@ -55,6 +55,12 @@ impl Security {
         open.chain(unverified).collect()
     }
 
+    /// Whether a client's certificate also passes as a member's. Checks the files, so it may block on the disk.
+    pub fn accepts_clients_as_peers(&self) -> bool {
+        let peers = self.peers.as_ref().and_then(|peers| peers.server.as_ref());
+        peers.zip(self.clients.as_ref()).is_some_and(|(peers, clients)| peers.accepts_clients_of(clients))
+    }
+
     /// Returns the OS environment, with peer TLS if it is configured.
     pub fn env(&self) -> Arc<dyn Env> {
         let env =

@@ -383,3 +383,20 @@ fn errors_name_the_invalid_file() {
         assert!(error.contains(expected), "{error} is not {expected}");
     }
 }
+
+#[test]
+fn a_server_accepts_the_clients_of_another_if_they_share_a_ca_and_it_has_no_allow_list() {
+    let fixture = Fixture::new();
+    let server = |ca: &Ca, file: &str, allowed| {
+        let trusted = Some(ca.write(fixture.path(), file));
+        let clients = ClientCertificates::Required { trusted, crl: None, allowed, check_address: true };
+        Server::new(ServerOptions { clients, ..fixture.server.clone() }).unwrap()
+    };
+    let clients = Server::new(fixture.server.clone()).unwrap();
+    let peers = server(&fixture.ca, "copy", Allowed::Everybody);
+    assert!(peers.accepts_clients_of(&clients));
+    assert!(!server(&fixture.ca, "listed", Allowed::CommonNames(vec!["member".into()])).accepts_clients_of(&clients));
+    assert!(!server(&Ca::new("ca"), "namesake", Allowed::Everybody).accepts_clients_of(&clients));
+    let anonymous = ServerOptions { clients: ClientCertificates::NotAsked, ..fixture.server.clone() };
+    assert!(!peers.accepts_clients_of(&Server::new(anonymous).unwrap()));
+}

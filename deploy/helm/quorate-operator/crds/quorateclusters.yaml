@@ -283,7 +283,7 @@ spec:
                     type: string
                   keep:
                     default: []
-                    description: For each split brain, the timeline to keep. The other sides go to the trash.
+                    description: For each split brain, the side to keep. The other sides go to the trash.
                     items:
                       pattern: ^[0-9a-f]+$
                       type: string

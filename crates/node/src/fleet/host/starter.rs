@@ -5,7 +5,7 @@ use crate::common::error::{Context, Error, FatalError};
 use crate::common::ids::KeyspaceId;
 use crate::data_dir::identity::keyspace_cluster_id;
 use crate::env::blocking;
-use crate::fleet::recovered::{due_recovery, new_fork};
+use crate::fleet::recovered::{bump_for, due_recovery, new_fork};
 use crate::fleet::restore::error::RestoreError;
 use crate::fleet::restore::{self, ArchiveAccess, Uploads};
 use crate::fleet::settings::{self, is_in_cluster_backup};
@@ -132,12 +132,13 @@ impl Starter {
         if archived.is_none() && recovery.fetch_id != 0 {
             return Err(RestoreError::RecoveryInterrupted.into());
         }
+        let revision = archived.as_ref().map_or(store, |archived| &archived.store).metrics().revision;
         let timeline = NewTimeline {
             fork: new_fork(self.storage.env.as_ref(), ForkCause::Recovered, recovery.start.unwrap_or_default()),
             me,
             nodes: [(me, MemberNode { replica: recovery.replica_id, ..MemberNode::default() })].into(),
             catalog: None,
-            revision_bump: recovery.revision_bump,
+            revision_bump: bump_for(recovery, revision),
             archived,
         };
         timeline.begin_offline(log, store).await

@@ -99,6 +99,7 @@ fn replica_problem(replica: &Replica, leadership: Option<&Leadership>, survey: &
         }
         (Condition::Running, _) => match stall(replica, leadership, survey) {
             Some(cause) => Some(Problem::Stalled { member, cause: cause.to_owned() }),
+            None if survey.members[&replica.member_id].is_relayed => Some(Problem::Relayed { member }),
             // A backlog of a replica that already serves is usually a brief one, under a burst of writes.
             None => report
                 .filter(|report| report.is_voter && report.has_backlog && !report.is_serving)

@@ -47,17 +47,22 @@ impl Statuses {
             }
         };
         let is_wanted = |id: u32| only.is_none_or(|only| only == id);
-        let survey = self.surveyor.survey(only).await?;
+        let mut survey = self.surveyor.survey(only).await?;
+        let default = is_wanted(KeyspaceId::DEFAULT.get()).then(|| self.default_record(&survey)).transpose()?;
+        let mut records: Vec<&KeyspaceRecord> = catalog.keyspaces().map(Arc::as_ref).collect();
+        records.retain(|record| is_wanted(record.id));
+        records.sort_by_key(|record| &record.name);
+        let routes = default.iter().chain(records.iter().copied()).flat_map(|record| survey.routes_to_leader(record));
+        let routes = routes.collect();
+        self.surveyor.complete(&mut survey, routes, only).await;
+
         let mut statuses = Vec::new();
-        if is_wanted(KeyspaceId::DEFAULT.get()) {
-            let record = self.default_record(&survey)?;
+        if let Some(record) = default {
             let problems = self.cluster_problems(&record, &catalog, &survey);
             let mut status = describe(&record, self.cluster_id, &survey, problems);
             status.trash_entries = survey.members.values().map(|member| member.trash_entries).sum();
             statuses.push(status);
         }
-        let mut records: Vec<_> = catalog.keyspaces().filter(|record| is_wanted(record.id)).collect();
-        records.sort_by_key(|record| &record.name);
         for record in records {
             let problems = placement_problems(record, &catalog, &survey);
             statuses.push(describe(record, keyspace_cluster_id(self.cluster_id, record.id), &survey, problems));
@@ -169,6 +174,7 @@ fn describe(record: &KeyspaceRecord, id: ClusterId, survey: &Survey, problems: V
         }
     }
     let (leader, leadership) = survey.leader(record).unzip();
+    status.history_id = leadership.map_or(0, |leadership| leadership.history_id);
     for replica in &record.replicas {
         let mut described = describe_replica(replica, Some(replica) == leader, survey);
         described.is_stalled = health::stall(replica, leadership, survey).is_some();

@@ -27,6 +27,8 @@ pub(super) enum Problem {
     Wiped { member: String },
     #[error("member {member} does not respond")]
     Unreachable { member: String },
+    #[error("member {member} responds only through other members; repair the network")]
+    Relayed { member: String },
     #[error("member {member} has left the cluster")]
     Removed { member: String },
 

@@ -17,6 +17,7 @@ pub(crate) fn redact(status: KeyspaceStatus) -> KeyspaceStatus {
             format!("{SPLIT_BRAIN} a user with the root role can see its sides with `quorate recover --dry-run`");
         redacted.problems[0].clone_from(&redacted.split_brain);
     }
+    redacted.history_id = status.history_id;
     redacted.trash_entries = status.trash_entries;
     redacted.client_ca_not_after = status.client_ca_not_after;
     redacted.quota_permille = status.quota_permille;

@@ -32,6 +32,8 @@ pub(crate) struct Surveyed {
     pub strangers: Vec<String>,
     /// Whether it is to be replaced, because Raft has not heard from it for too long. Only the reconciler knows.
     pub is_dead: bool,
+    /// Whether its report came through another member, because it does not respond to this one.
+    pub is_relayed: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,6 +59,7 @@ impl Surveyed {
             trash_entries: report.trash_entries,
             strangers: report.strangers,
             is_dead: false,
+            is_relayed: false,
         }
     }
 
@@ -93,6 +96,15 @@ impl Survey {
             Some((report.term, replica, report.leadership.as_ref().filter(|it| it.membership_index >= start.index)?))
         });
         leaders.max_by_key(|(term, ..)| *term).map(|(_, replica, leadership)| (replica, leadership))
+    }
+
+    /// If the keyspace's leader is silent but a replica hears from it: each silent member, with that replica's member.
+    pub fn routes_to_leader(&self, record: &KeyspaceRecord) -> Vec<(u64, u64)> {
+        let hears_leader = |replica: &&Replica| self.report(replica).is_some_and(|report| report.has_leader);
+        let follower = record.replicas.iter().find(hears_leader).filter(|_| self.leader(record).is_none());
+        let Some(follower) = follower else { return Vec::new() };
+        let silent = record.replicas.iter().filter(|replica| self.condition(replica) == Condition::Unreachable);
+        silent.map(|replica| (replica.member_id, follower.member_id)).collect()
     }
 
     /// Whether a replica could lead without soon giving that up.

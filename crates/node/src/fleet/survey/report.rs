@@ -155,5 +155,10 @@ fn leadership(group: &Group, config: &Config) -> Result<Leadership, Error> {
             is_stalled,
         }
     });
-    Ok(Leadership { membership_index, is_joint: raft::is_joint(&stored)?, members: members.collect() })
+    Ok(Leadership {
+        membership_index,
+        is_joint: raft::is_joint(&stored)?,
+        members: members.collect(),
+        history_id: group.history_id(),
+    })
 }

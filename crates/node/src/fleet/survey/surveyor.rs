@@ -11,7 +11,7 @@ use futures::future::join_all;
 use quorate_core::MemberId;
 use quorate_proto::fleet_v1 as pb;
 use quorate_proto::fleet_v1::request::Kind;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -36,6 +36,35 @@ impl Surveyor {
                 reports.filter(|it| it.failure.is_empty()).map(|it| it.id).collect();
         }
         Ok(survey)
+    }
+
+    /// Asks for the reports of silent members along [`routes`](Survey::routes_to_leader), so that one broken link is not
+    /// taken for an outage.
+    pub async fn complete(&self, survey: &mut Survey, routes: BTreeSet<(u64, u64)>, keyspace_id: Option<u32>) {
+        let mut queries = Vec::new();
+        for (member_id, relay) in routes {
+            queries.push(async move {
+                Some((member_id, self.fetch_through(relay, pb::RelayReport { member_id, keyspace_id }).await?))
+            });
+        }
+        for (member_id, report) in join_all(queries).await.into_iter().flatten() {
+            if let Some(surveyed) = survey.members.get_mut(&member_id) {
+                *surveyed = Surveyed { is_relayed: true, ..Surveyed::new(surveyed.member.clone(), Some(report)) };
+            }
+        }
+    }
+
+    /// Uses a dedicated connection, because the relay may wait for its whole timeout. Released versions reject the call.
+    async fn fetch_through(&self, relay: u64, request: pb::RelayReport) -> Option<pb::MemberReport> {
+        let relay = MemberId::new(relay);
+        if relay == self.cluster.state.member {
+            return None;
+        }
+        let peers = self.cluster.peers();
+        let urls = peers.urls(relay);
+        let request = encode(Kind::RelayReport(request));
+        let response = peers.call_once(relay, &urls, Recipient::DEFAULT, request, REPORT_TIMEOUT, 2 * REPORT_TIMEOUT);
+        decode(response.await).ok()?.report
     }
 
     /// Finds out which members are up, and their zones.

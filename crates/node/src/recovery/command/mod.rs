@@ -61,7 +61,7 @@ impl Coordinator {
     async fn coordinate(&self, request: RecoverRequest) -> Result<RecoverResponse, KeyspaceError> {
         let _coordinating = self.coordinating.lock().await;
         let is_restore = !request.from_url.is_empty();
-        let (picture, mut plan) = self.settled_plan(if is_restore { &[] } else { &request.keep }).await?;
+        let (picture, mut plan) = self.settled_plan(&request).await?;
         if is_restore {
             plan = self.archive.plan_from(&request, &picture, &plan).await?;
         } else {
@@ -83,7 +83,7 @@ impl Coordinator {
         let reads_archive = !plan.archive.takes.is_empty();
         self.archive.fetch(&picture, &mut plan).await?;
         if reads_archive && !is_restore {
-            self.check_still_needed(&request.keep, &plan).await?;
+            self.check_still_needed(&request, &plan).await?;
         }
         let is_relative = |view: &&View| relation(&picture.own().standing, &view.standing) != Relation::Unrelated;
         let relatives: Vec<&View> = picture.views.iter().filter(is_relative).collect();
@@ -110,8 +110,8 @@ impl Coordinator {
     }
 
     /// A fetch can take long enough for lost members to return.
-    async fn check_still_needed(&self, keep: &[String], plan: &Plan) -> Result<(), KeyspaceError> {
-        let (_, now) = self.settled_plan(keep).await?;
+    async fn check_still_needed(&self, request: &RecoverRequest, plan: &Plan) -> Result<(), KeyspaceError> {
+        let (_, now) = self.settled_plan(request).await?;
         let is_needed =
             |id: u32| now.without_survivor.contains(&id) || now.choices.iter().any(|choice| choice.keyspace_id == id);
         if now.response.unreachable_members == plan.response.unreachable_members
@@ -122,7 +122,7 @@ impl Coordinator {
         Err(KeyspaceError::Placement("the cluster changed while the backup was read; run the command again".into()))
     }
 
-    async fn settled_plan(&self, keep: &[String]) -> Result<(Picture, Plan), KeyspaceError> {
+    async fn settled_plan(&self, request: &RecoverRequest) -> Result<(Picture, Plan), KeyspaceError> {
         let election = self.config.election_timeout;
         let deadline = Instant::now() + election * SETTLE_ELECTIONS;
         loop {
@@ -135,7 +135,7 @@ impl Coordinator {
                 )));
             }
             let picture = self.own.picture(answers.views, true)?;
-            let plan = blocking(|| plan(&picture, keep, self.env.wall_clock_ms()))?;
+            let plan = blocking(|| plan(&picture, request, self.env.wall_clock_ms()))?;
             if !plan.is_unsettled || is_last {
                 return Ok((picture, plan));
             }

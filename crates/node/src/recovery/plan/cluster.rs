@@ -3,17 +3,44 @@
 use super::Plan;
 use super::default::{DefaultOutcome, DefaultPlanner, newest_of};
 use super::named::NamedPlanner;
+use super::names::{label_sides, sides_of_members, warning_of_no_choice};
 use super::quorum::survey;
 use super::split_brain::Keep;
 use crate::fleet::KeyspaceError;
 use crate::fleet::survey::Survey;
 use crate::recovery::picture::{Picture, View};
 use crate::timeline::relation::{Relation, relation};
+use quorate_proto::quorate_v1::RecoverRequest;
 
-/// `keep` has the timelines that the operator has named. Fails if they do not fit the picture.
-pub(in crate::recovery) fn plan(picture: &Picture, keep: &[String], now_ms: u64) -> Result<Plan, KeyspaceError> {
-    let mut plan = Plan::default();
-    let keep = Keep { timelines: keep, now_ms };
+/// Fails if the sides that `request` keeps do not fit the picture.
+pub(in crate::recovery) fn plan(
+    picture: &Picture,
+    request: &RecoverRequest,
+    now_ms: u64,
+) -> Result<Plan, KeyspaceError> {
+    // In a restore, it names a timeline of the backup.
+    let keep = if request.from_url.is_empty() { &request.keep[..] } else { &[] };
+    let is_member = |name: &String| picture.views.iter().any(|view| view.member.name == *name);
+    let (members, mut timelines): (Vec<_>, Vec<_>) = keep.iter().cloned().partition(is_member);
+    // Which named keyspaces are split depends on the side that stays in the default keyspace.
+    loop {
+        let keep = Keep { timelines: &timelines, now_ms };
+        let mut plan = plan_keeping(picture, request, keep)?;
+        let mut chosen = sides_of_members(&plan.response, &members);
+        chosen.retain(|timeline| !timelines.contains(timeline));
+        if chosen.is_empty() {
+            keep.check_all_known(picture, &plan)?;
+            let warning = warning_of_no_choice(&plan.response, &members);
+            plan.response.warnings.extend(warning);
+            return Ok(plan);
+        }
+        timelines.extend(chosen);
+    }
+}
+
+fn plan_keeping(picture: &Picture, request: &RecoverRequest, keep: Keep) -> Result<Plan, KeyspaceError> {
+    let mut plan = Plan { serving_elsewhere: request.serving_elsewhere.clone(), ..Plan::default() };
+    let now_ms = keep.now_ms;
     let default_kin = picture.default_kin();
     let sides = default_kin.sides();
     let default = DefaultPlanner { picture, kin: &default_kin, sides: &sides, keep }.plan(&mut plan)?;
@@ -32,7 +59,7 @@ pub(in crate::recovery) fn plan(picture: &Picture, keep: &[String], now_ms: u64)
         named.plan(&mut plan, record)?;
     }
 
-    keep.check_all_known(picture, &plan)?;
+    label_sides(picture, &default_kin, &mut plan);
     if plan.survivor.is_some() {
         plan.response.warnings.extend(warning_of_strangers(picture, newest));
     }

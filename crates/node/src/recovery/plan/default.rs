@@ -12,7 +12,7 @@ use crate::timeline::history::{self, recency};
 use quorate_proto::fleet_v1::{KeyspaceRecord, Replica};
 use quorate_proto::quorate_v1::KeyspaceRecovery;
 
-const NO_INTACT_COPY: &str = "no member with an intact copy of that timeline responds; start one, or restore a backup";
+const NO_INTACT_COPY: &str = "no member with an intact copy of that data responds; start one, or restore a backup";
 
 /// The side that the cluster continues with.
 #[derive(Clone, Copy, PartialEq)]

@@ -2,7 +2,7 @@
 //!
 //! A keyspace is recovered only if it has no [`quorum`], or if an operator ends its [`split_brain`]. The [`cluster`]'s
 //! plan begins with the [`default`] keyspace, because the side that stays there has the catalog for the [`named`] ones.
-//! The tables in `tests/` show the decision in each situation.
+//! Operators know the sides by their [`names`]. The tables in `tests/` show the decision in each situation.
 //!
 //! The [`archive`] then amends the plan where it has later writes. A [`restore`] has a plan of its own.
 
@@ -10,6 +10,7 @@ pub(super) mod archive;
 pub(super) mod cluster;
 mod default;
 mod named;
+mod names;
 pub(super) mod quorum;
 pub(super) mod restore;
 mod split_brain;
@@ -35,6 +36,8 @@ pub(super) struct Plan {
     pub is_unsettled: bool,
     /// The named keyspaces that only lack a survivor.
     pub without_survivor: Vec<u32>,
+    /// The keyspaces that the caller has seen serving on other members.
+    pub serving_elsewhere: Vec<String>,
     pub archive: ArchivePlan,
 }
 

@@ -15,7 +15,7 @@ use quorate_proto::fleet_v1::{KeyspaceRecord, Replica, ReplicaReport};
 use quorate_proto::quorate_v1::KeyspaceRecovery;
 use quorate_storage::{bump_amount, bump_to};
 
-const NO_LISTED_REPLICA: &str = "the cluster that stays has no intact replica of that timeline; keep the other, and \
+const NO_LISTED_REPLICA: &str = "the cluster that stays has no intact replica of that side; keep the other, and \
                                  get this one back with `quorate trash restore`";
 
 pub(super) struct NamedPlanner<'a> {
@@ -149,6 +149,9 @@ impl NamedPlanner<'_> {
 }
 
 /// The highest revision among `kin`, raised by the bump of the previous recovery if the `survivor` has missed that.
+///
+/// A stopped replica is not among `kin`, and does not know its revision. If it is the survivor, it adds the missed bumps
+/// to its revision itself; see [`bump_for`](crate::fleet::recovered::bump_for).
 fn highest_revision(record: &KeyspaceRecord, kin: &Kin, survivor: &ReplicaReport) -> i64 {
     let seen = kin.family.replicas.iter().map(|replica| replica.standing.revision).max().unwrap_or(0);
     let Some(missed) = record.recovery.filter(|previous| recency(survivor.last_log) < recency(previous.start)) else {

@@ -13,6 +13,7 @@ pub(in crate::recovery) enum Obstacle {
     NeverServed,
     HasQuorum,
     FollowsLeader,
+    ServesElsewhere,
     Electing,
     NoSurvivor,
 }
@@ -25,6 +26,10 @@ impl Obstacle {
             Self::FollowsLeader => format!(
                 "a replica of keyspace {name:?} follows a leader that this member cannot reach, so the keyspace has a \
                  quorum; repair the network"
+            ),
+            Self::ServesElsewhere => format!(
+                "keyspace {name:?} serves on members that this one cannot reach, so a recovery would cause a split \
+                 brain; repair the network"
             ),
             Self::Electing => {
                 format!("a majority of the replicas of keyspace {name:?} is up, and is electing a leader")
@@ -78,6 +83,7 @@ pub(super) enum Need {
 /// Also notes in `plan` whether waiting or a backup could change the answer.
 pub(super) fn check_quorum(plan: &mut Plan, record: &KeyspaceRecord, survey: &Survey) -> Need {
     let obstacle = match choose_survivor(record, survey) {
+        Ok(_) | Err(Obstacle::NoSurvivor) if plan.serving_elsewhere.contains(&record.name) => Obstacle::ServesElsewhere,
         Ok((survivor, _)) => return Need::Recovery(*survivor),
         Err(obstacle) => obstacle,
     };
@@ -88,6 +94,7 @@ pub(super) fn check_quorum(plan: &mut Plan, record: &KeyspaceRecord, survey: &Su
             plan.is_unsettled |= !is_majority_running(record, survey);
             Need::Nothing
         }
+        Obstacle::ServesElsewhere => Need::Blocked(obstacle.describe(&record.name)),
         Obstacle::FollowsLeader | Obstacle::Electing => {
             plan.is_unsettled = true;
             Need::Blocked(obstacle.describe(&record.name))

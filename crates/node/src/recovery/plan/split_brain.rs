@@ -7,7 +7,7 @@ use crate::recovery::sides::{Side, was_kept};
 use quorate_proto::quorate_v1::{KeyspaceRecovery, TimelineSide};
 
 /// The obstacle of a keyspace for which no side was chosen.
-pub(super) const CHOOSE_A_SIDE: &str = "it has a split brain; choose the side to keep with --keep TIMELINE";
+pub(super) const CHOOSE_A_SIDE: &str = "it has a split brain; choose the side to keep with --keep MEMBER";
 
 /// The timelines that the operator has named.
 #[derive(Clone, Copy)]
@@ -31,13 +31,13 @@ impl Keep<'_> {
         let named: Vec<usize> = (0..sides.len()).filter(is_named).collect();
         if named.len() > 1 {
             let keyspace = &entry.name;
-            return Err(KeyspaceError::Invalid(format!("keyspace {keyspace:?} can keep only one of its timelines")));
+            return Err(KeyspaceError::Invalid(format!("keyspace {keyspace:?} can keep only one of its sides")));
         }
         let Some(kept) = named.first().copied().or(implied) else { return Ok(None) };
         entry.sides[kept].is_kept = true;
         for loser in entry.sides.iter().filter(|side| !side.is_kept) {
             let members = loser.members.join(", ");
-            entry.warnings.push(format!("what only timeline {} has goes to the trash on {members}", loser.timeline));
+            entry.warnings.push(format!("what only the side on {members} has goes to the trash"));
         }
         Ok(Some(&sides[kept]))
     }
@@ -55,7 +55,7 @@ impl Keep<'_> {
         } else {
             "`quorate recover --dry-run` lists them"
         };
-        Err(KeyspaceError::Invalid(format!("no side of a split brain has the timeline {unknown:?}; {advice}")))
+        Err(KeyspaceError::Invalid(format!("no side of a split brain has the member or ID {unknown:?}; {advice}")))
     }
 }
 

@@ -12,7 +12,7 @@ use crate::fleet::{Fleet, KeyspaceError};
 use crate::released;
 use quorate_core::{MemberId, Revision};
 use quorate_proto::fleet_v1::{self as pb, KeyspaceRecord, LogPosition, Replica, ReplicaState, SurvivorChoice};
-use quorate_storage::bump_amount;
+use quorate_storage::{REVISION_BUMP, bump_amount};
 use std::sync::Arc;
 
 /// Returns the log index of the change. Leader of the default keyspace only.
@@ -68,20 +68,37 @@ fn with_survivor(edit: &mut CatalogEdit, choice: &SurvivorChoice) -> Result<(Key
     Ok((record, id))
 }
 
+fn is_amount(bump: u64) -> bool {
+    bump_amount(Revision::ZERO, bump) == bump
+}
+
+/// How far a survivor has to advance, whatever its revision.
+fn least_advance(bump: u64) -> u64 {
+    if is_amount(bump) { bump } else { REVISION_BUMP }
+}
+
+/// Released versions record no `least_bump`.
+fn least_bump_of(recovery: pb::Recovery) -> u64 {
+    recovery.least_bump.max(least_advance(recovery.revision_bump))
+}
+
 /// The record after a recovery with this `id`.
 fn recovered(record: &KeyspaceRecord, id: u32, survivor: u32, last_log: LogPosition, bump: u64) -> KeyspaceRecord {
     // A survivor from before the previous recovery must skip that group's log and revisions too.
     let missed = record.recovery.filter(|previous| last_log.index < previous.start.unwrap_or_default().index);
     let last = missed.and_then(|previous| previous.start).unwrap_or(last_log);
     let start = released::timeline::fork_start(last, 0);
-    // A bump to a revision, unlike one by an amount, already allows for earlier recoveries.
-    let missed = missed.filter(|_| bump_amount(Revision::ZERO, bump) == bump);
+    // A stopped survivor cannot report its revision, so the caller's bump to a revision may be too small.
+    let least_bump = least_advance(bump) + missed.map_or(0, least_bump_of);
+    // A bump to a revision, unlike one by an amount, already allows for the revision that an earlier recovery chose.
+    let missed = missed.filter(|_| is_amount(bump));
     let mut record = record.clone();
     record.recovery = Some(pb::Recovery {
         id,
         replica_id: survivor,
         start: Some(start),
         revision_bump: bump + missed.map_or(0, |previous| previous.revision_bump),
+        least_bump,
         ..pb::Recovery::default()
     });
     for replica in &mut record.replicas {
@@ -94,7 +111,8 @@ fn recovered(record: &KeyspaceRecord, id: u32, survivor: u32, last_log: LogPosit
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fleet::recovered::disqualification;
+    use crate::fleet::recovered::{bump_for, disqualification};
+    use quorate_storage::bump_to;
 
     fn record() -> KeyspaceRecord {
         let replicas = [2, 3, 4].map(|id| Replica { id, ..Replica::default() }).into();
@@ -120,5 +138,28 @@ mod tests {
         let [first, second] = [&once, &recovered(&once, 6, 3, old_log, 100)].map(|it| it.recovery.unwrap());
         assert!(second.start.unwrap().index > first.start.unwrap().index);
         assert_eq!(second.revision_bump, 200);
+    }
+
+    #[test]
+    fn a_stopped_survivor_whose_revision_is_unknown_skips_past_every_recovery_that_it_missed() {
+        // It is close to the clock's, as after a recent restore.
+        const REVISION: u64 = 6_000_000_000_000;
+        let old_log = LogPosition { term: 1, index: 7 };
+        let first_revision = |record: &KeyspaceRecord| {
+            let revision = Revision::new(REVISION as i64);
+            REVISION + bump_amount(revision, bump_for(record.recovery.unwrap(), revision))
+        };
+        for planned in [2 * REVISION_BUMP, REVISION + 1000] {
+            let mut record = recovered(&record(), 5, 2, old_log, REVISION_BUMP);
+            // As a released version records it.
+            record.recovery.as_mut().unwrap().least_bump = 0;
+            for id in [6, 7] {
+                let previous = first_revision(&record);
+                record = recovered(&record, id, 3, old_log, bump_to(planned));
+                assert_eq!(first_revision(&record), previous + REVISION_BUMP, "{planned}, recovery {id}");
+            }
+        }
+        let later = REVISION + 9 * REVISION_BUMP;
+        assert_eq!(first_revision(&recovered(&record(), 5, 2, old_log, bump_to(later))), later);
     }
 }

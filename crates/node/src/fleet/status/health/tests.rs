@@ -76,6 +76,11 @@ const CASES: &[Case] = &[
         &["the replica on b has stalled: it does not acknowledge its leader's entries"],
     ),
     (|s| s.member(B).replicas = None, Degraded, &["member b does not respond"]),
+    (
+        |s| s.member(A).is_relayed = true,
+        Degraded,
+        &["member a responds only through other members; repair the network"],
+    ),
     (|s| drop(s.survey.members.remove(&B)), Degraded, &["member b has left the cluster"]),
     (
         |s| {
@@ -117,4 +122,16 @@ fn each_situation_has_its_state_and_problems() {
         assert_eq!(health.state, *state, "row {row}");
         assert_eq!(health.problems.iter().map(Problem::to_string).collect::<Vec<_>>(), *problems, "row {row}");
     }
+}
+
+#[test]
+fn a_silent_leader_is_sought_only_through_a_replica_that_hears_from_it() {
+    let routes = |change: fn(&mut Situation)| {
+        let mut situation = Situation::healthy();
+        change(&mut situation);
+        situation.survey.routes_to_leader(&situation.record)
+    };
+    assert_eq!(routes(|s| (s.member(A).replicas, s.report(C).has_leader) = (None, true)), [(A, C)]);
+    assert_eq!(routes(|s| s.member(A).replicas = None), [], "the leader is lost");
+    assert_eq!(routes(|s| (s.member(B).replicas, s.report(C).has_leader) = (None, true)), [], "the leader responds");
 }

@@ -10,7 +10,7 @@ use super::cluster::plan;
 use crate::fleet::KeyspaceError;
 use expect_test::expect_file;
 use quorate_core::Revision;
-use quorate_proto::quorate_v1::KeyspaceRecovery;
+use quorate_proto::quorate_v1::{KeyspaceRecovery, TimelineSide};
 use quorate_storage::bump_amount;
 use situation::Situation;
 use std::path::Path;
@@ -28,6 +28,30 @@ fn named_keyspaces() {
 #[test]
 fn split_brains() {
     check_table("split_brain.txt");
+}
+
+#[test]
+fn sides_that_are_chosen_by_member() {
+    check_table("names.txt");
+}
+
+#[test]
+fn a_side_has_one_name_in_all_keyspaces_that_are_split_alike() {
+    let labels = |situation: &str| -> Vec<String> {
+        let label = |side: &TimelineSide| format!("{}:{}", side.name, side.disk_bytes);
+        let entries = sealed(situation).response.keyspaces;
+        entries.iter().map(|entry| entry.sides.iter().map(label).collect::<Vec<_>>().join(" ")).collect()
+    };
+    let alike =
+        "cluster a b c\nkeyspace orders b c\na log=11 fork=f1@10\nb log=12 fork=f1@10\nb/orders log=13 fork=a1@10
+        c log=15 fork=f2@10\nc/orders log=16 fork=a2@10";
+    assert_eq!(labels(alike), ["c:1500 a:1200", "c:1600 a:1300"]);
+    let within_one_side = "cluster a b c\nkeyspace orders a b\na log=12 fork=f1@10\na/orders log=12 fork=a1@10
+        b log=12 fork=f1@10\nb/orders log=15 fork=a2@10\nc log=15 fork=f2@10\nkeep a2";
+    assert_eq!(labels(within_one_side), ["c:1500 a:1200", "b:1500 a:1200"]);
+    let namesakes = "cluster a\nkeyspace orders a\na log=12 fork=f1@10\na/orders log=12 fork=a1@10
+        cluster a id=2\na log=15 fork=f2@10 at=b\na/orders log=15 fork=a2@10";
+    assert_eq!(labels(namesakes), ["f2:1500 f1:1200", "f2:1500 f1:1200"]);
 }
 
 #[test]
@@ -61,7 +85,7 @@ fn sealed(situation: &str) -> Plan {
 }
 
 fn decide(situation: &Situation) -> Result<Plan, KeyspaceError> {
-    plan(&situation.picture, &situation.keep, situation.now_ms)
+    plan(&situation.picture, &situation.request, situation.now_ms)
 }
 
 fn check_table(name: &str) {

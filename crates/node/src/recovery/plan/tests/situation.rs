@@ -7,6 +7,7 @@
 //! | `a` | A member and its replica of the default keyspace. The first runs the command; a missing one is silent |
 //! | `a/orders` | That member's replica of a named keyspace. A missing one is still starting |
 //! | `keep f1` | `--keep` |
+//! | `serving orders` | The caller has seen that keyspace serving on other members |
 //! | `clock 60000` | The milliseconds since the revision clock began, instead of none |
 //!
 //! A keyspace can be `unready`, or `recovered=a@20`: from the replica on `a`, as a group that starts after entry 20.
@@ -37,6 +38,7 @@ use quorate_proto::fleet_v1::{
     Fork, History, KeyspaceRecord, Leadership, LogPosition, MemberAddress, MemberReport, Recovery, Replica,
     ReplicaReport, ReplicaState, ReplicaView, Standing,
 };
+use quorate_proto::quorate_v1::RecoverRequest;
 use quorate_storage::REVISION_BUMP;
 use std::collections::BTreeMap;
 
@@ -48,13 +50,14 @@ const REVISION_CLOCK_EPOCH_MS: u64 = 1_735_689_600_000;
 
 pub(super) struct Situation {
     pub picture: Picture,
-    pub keep: Vec<String>,
+    pub request: RecoverRequest,
     pub now_ms: u64,
 }
 
 impl Situation {
     pub fn parse(text: &str) -> Self {
-        let mut situation = Self { picture: Picture { views: Vec::new() }, keep: Vec::new(), now_ms: 0 };
+        let mut situation =
+            Self { picture: Picture { views: Vec::new() }, request: RecoverRequest::default(), now_ms: 0 };
         let mut cluster = Cluster::default();
         for line in text.lines().filter(|line| !line.starts_with('#')) {
             let words: Vec<&str> = line.split_whitespace().collect();
@@ -62,7 +65,8 @@ impl Situation {
             match words[0] {
                 "cluster" => cluster.set_members(&words[1..]),
                 "keyspace" => cluster.put_keyspace(words[1], &words[2..]),
-                "keep" => situation.keep.extend(words[1..].iter().map(ToString::to_string)),
+                "keep" => situation.request.keep.extend(words[1..].iter().map(ToString::to_string)),
+                "serving" => situation.request.serving_elsewhere.push(words[1].into()),
                 "clock" => situation.now_ms = REVISION_CLOCK_EPOCH_MS + words[1].parse::<u64>().unwrap(),
                 name => match name.split_once('/') {
                     None => views.push(cluster.view(name, &words[1..])),
@@ -230,6 +234,7 @@ fn replica(cluster_id: u64, member: u64, words: &[&str]) -> (ReplicaView, Replic
     });
     report.revision = entries as i64;
     report.keys = view.keys;
+    report.disk_bytes = 100 * entries;
     report.last_log = position(entries).filter(|_| report.failure != "failed");
     report.has_leader = view.leader_id != 0;
     report.leadership =

@@ -1,9 +1,12 @@
 //! `quorate recover`: shows the plan, asks, and has the cluster carry out exactly that plan.
 
+mod text;
+
 use clap::Args;
 use quorate_client::{Error, KeyspaceRecovery, RecoverResponse, TimelineSide};
 use serde_json::{Value, json};
 
+use self::text::{describe_failures, describe_plan, describe_result};
 use super::browse::failure;
 use crate::context::Context;
 use crate::error::{CliError, describe};
@@ -21,11 +24,11 @@ pub struct RecoverArgs {
     #[arg(short, long)]
     yes: bool,
 
-    /// End a split brain by keeping this side; repeat for each keyspace
-    #[arg(long, value_name = "TIMELINE", value_delimiter = ',')]
+    /// End a split brain by keeping the side that this member is on, or the side with this ID
+    #[arg(long, value_name = "SIDE", value_delimiter = ',')]
     keep: Vec<String>,
 
-    /// Restore a lost cluster from the members' --backup-url; --keep chooses its timeline
+    /// Restore a lost cluster from the members' --backup-url; --keep then takes a timeline of that backup
     #[arg(long, value_name = "URL", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     from: Option<String>,
 }
@@ -63,7 +66,7 @@ impl RecoverArgs {
         } else {
             describe_result(&planned, &result).iter().try_for_each(|line| print_line(printable(line)))?;
         }
-        let failures: Vec<_> = result.keyspaces.iter().filter_map(|keyspace| problem(keyspace, executes)).collect();
+        let failures = describe_failures(&result, executes);
         if failures.is_empty() { Ok(()) } else { Err(CliError::failed(failures.join("\n"))) }
     }
 }
@@ -75,87 +78,16 @@ fn execution_failure(error: Error) -> CliError {
     failure(error)
 }
 
-fn problem(keyspace: &KeyspaceRecovery, was_executed: bool) -> Option<String> {
-    let name = &keyspace.name;
-    if !keyspace.obstacle.is_empty() {
-        return Some(printable(&format!("cannot recover keyspace {name}: {}", keyspace.obstacle)));
-    }
-    (was_executed && keyspace.new_revision == 0)
-        .then(|| format!("keyspace {name} does not serve yet; run `quorate status`, then `quorate recover` again"))
-}
-
-fn describe_plan(plan: &RecoverResponse, is_restore: bool) -> String {
-    let mut lines = Vec::new();
-    if !plan.unreachable_members.is_empty() {
-        lines.push(format!("Members that do not respond: {}", plan.unreachable_members.join(", ")));
-    }
-    if plan.keyspaces.is_empty() && is_restore {
-        lines.push("There is nothing to recover: every keyspace of that backup is already restored".to_owned());
-    } else if plan.keyspaces.is_empty() {
-        lines.push(
-            "There is nothing to recover: every keyspace has a quorum. If all volumes were lost, use --from".to_owned(),
-        );
-    }
-    for KeyspaceRecovery { name, obstacle, source, revision, keys, warnings, sides, is_from_backup, .. } in
-        &plan.keyspaces
-    {
-        lines.push(if *is_from_backup {
-            format!("Keyspace {name} gets the data of {source}, at revision {revision}")
-        } else if obstacle.is_empty() {
-            format!("Keyspace {name} keeps the data of {source}, at revision {revision} (keys: {keys})")
-        } else if sides.is_empty() {
-            format!("Keyspace {name} cannot be recovered: {obstacle}")
-        } else {
-            format!("Keyspace {name} has a split brain")
-        });
-        let is_decided = sides.iter().any(|side| side.is_kept);
-        lines.extend(sides.iter().flat_map(|side| describe_side(side, is_decided)));
-        lines.extend(warnings.iter().map(|warning| format!("  Warning: {warning}")));
-    }
-    lines.extend(plan.warnings.iter().map(|warning| format!("Warning: {warning}")));
-    lines.iter().map(|line| printable(line)).collect::<Vec<_>>().join("\n")
-}
-
-fn describe_side(side: &TimelineSide, is_decided: bool) -> [String; 2] {
-    let TimelineSide { timeline, revision, keys, description, .. } = side;
-    let members = side.members.join(", ");
-    let state = if side.is_serving { "serving" } else { "not serving" };
-    let fate = match (is_decided, side.is_kept) {
-        (false, _) => "",
-        (true, true) => "; it is kept",
-        (true, false) => "; it goes to the trash",
-    };
-    [
-        format!("  Timeline {timeline} on {members}: revision {revision} (keys: {keys}), {state}{fate}"),
-        format!("    {description}"),
-    ]
-}
-
-/// The keyspaces that serve again, and the warnings that the plan did not have.
-fn describe_result(plan: &RecoverResponse, result: &RecoverResponse) -> Vec<String> {
-    let recovered = result.keyspaces.iter().filter(|keyspace| keyspace.new_revision > 0);
-    let recovered =
-        recovered.map(|keyspace| format!("Keyspace {} recovered at revision {}", keyspace.name, keyspace.new_revision));
-    let shown: Vec<_> = warnings(plan).collect();
-    recovered.chain(warnings(result).filter(|warning| !shown.contains(warning))).collect()
-}
-
-fn warnings(response: &RecoverResponse) -> impl Iterator<Item = String> {
-    let of_keyspaces = response
-        .keyspaces
-        .iter()
-        .flat_map(|keyspace| keyspace.warnings.iter().map(|warning| format!("Warning: {}: {warning}", keyspace.name)));
-    of_keyspaces.chain(response.warnings.iter().map(|warning| format!("Warning: {warning}")))
-}
-
 fn to_json(response: &RecoverResponse, dry_run: bool) -> Value {
     let side = |side: &TimelineSide| {
         json!({
+            "name": side.label(),
             "timeline": side.timeline,
             "members": side.members,
             "description": side.description,
             "revision": side.revision,
             "keys": side.keys,
+            "disk_bytes": side.disk_bytes,
             "is_serving": side.is_serving,
             "is_kept": side.is_kept,
         })
