@@ -12,6 +12,21 @@ use tokio::sync::watch;
 use crate::{Client, Error};
 
 impl Client {
+    /// As [`Client::keyspace_list`], but asks every endpoint. A keyspace has a leader if any endpoint reaches one, and a
+    /// split brain if they reach leaders of different histories.
+    ///
+    /// # Errors
+    /// If no endpoint lists the keyspaces, as for [`Client::keyspace_list`].
+    #[doc(hidden)]
+    pub async fn compare_keyspaces(&self) -> Result<Vec<KeyspaceStatus>, Error> {
+        let answers = self.ask_each(|endpoint, _| async move { endpoint.keyspace_list().await }).await;
+        let mut answers: Vec<_> = answers.into_iter().map(|answer| answer?).collect();
+        // The default keyspace comes first. A member that reaches its leader has the latest catalog.
+        answers.sort_by_key(|answer| answer.as_ref().map_or(2, |list| u8::from(!list.first().is_some_and(has_leader))));
+        let own = answers.remove(0)?;
+        Ok(merge(own, &answers.into_iter().flatten().flatten().collect::<Vec<_>>()))
+    }
+
     /// Runs `ask` concurrently for each endpoint that responds, with a client that is pinned to it. Leaves out those that
     /// are still silent a connect timeout after another has responded, so the result is never empty.
     pub(crate) async fn ask_each<F: Future>(

@@ -12,6 +12,7 @@ mod gateway;
 mod incidents;
 mod keyspace_ca;
 mod kubernetes;
+mod live_split_brain;
 mod partition;
 mod pause;
 mod power;

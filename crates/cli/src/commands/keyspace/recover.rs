@@ -54,8 +54,9 @@ struct Recovery {
 impl RecoverArgs {
     pub(super) async fn run(self, context: &Context, output: Output) -> Result<(), CliError> {
         let client = context.client().await?;
-        let unavailable = unavailable_keyspaces(&client).await?;
-        let names = self.name.clone().map_or(unavailable, |name| vec![name]);
+        // An endpoint that is cut off from the default keyspace's leader accepts no login.
+        let observer = context.for_outages().client().await?;
+        let names = keyspaces_to_recover(&observer, self.name.as_deref()).await?;
         let client = client.with_timeout(RECOVERY_TIMEOUT);
         let mut failures = Vec::new();
         let mut recoveries = send(&client, names.into_iter().map(|name| self.preview(name)), &mut failures).await;
@@ -96,14 +97,24 @@ impl RecoverArgs {
     }
 }
 
-/// Fails if the default keyspace is among them, because every recovery would then time out.
-async fn unavailable_keyspaces(client: &Client) -> Result<Vec<String>, CliError> {
-    let mut keyspaces = client.keyspace_list().await.map_err(failure)?;
+/// The keyspace `name`, or else all that are unavailable. Fails if the default keyspace is unavailable, because every
+/// recovery would then time out.
+async fn keyspaces_to_recover(client: &Client, name: Option<&str>) -> Result<Vec<String>, CliError> {
+    let mut keyspaces = client.compare_keyspaces().await.map_err(failure)?;
+    // The member that decides may not reach the leader that another endpoint has seen.
+    if let Some(name) = name.filter(|name| *name != "default")
+        && keyspaces.iter().any(|keyspace| keyspace.name == name && keyspace.leader().is_some())
+    {
+        return Err(CliError::failed(format!("keyspace {name:?} has a quorum, and needs no recovery")));
+    }
     keyspaces.retain(|keyspace| keyspace.is_unavailable());
     if keyspaces.iter().any(|keyspace| keyspace.name == "default") {
         return Err(CliError::failed("the default keyspace has no quorum; start its voters, or run `quorate recover`"));
     }
-    Ok(keyspaces.into_iter().map(|keyspace| keyspace.name).collect())
+    Ok(match name {
+        Some(name) => vec![name.to_owned()],
+        None => keyspaces.into_iter().map(|keyspace| keyspace.name).collect(),
+    })
 }
 
 /// Returns the requests that succeeded, ordered by name. One keyspace's failure does not stop the others.
