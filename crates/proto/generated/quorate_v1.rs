@@ -525,6 +525,9 @@ pub struct MemberReportResponse {
     /// keyspace.
     #[prost(bool, tag = "21")]
     pub accepts_clients_as_peers: bool,
+    /// The version of Quorate that the member runs. Empty if that is 0.3.0 or earlier.
+    #[prost(string, tag = "16")]
+    pub version: ::prost::alloc::string::String,
 }
 /// A bucket of a latency histogram. Buckets are in ascending order, and empty ones are omitted.
 #[non_exhaustive]

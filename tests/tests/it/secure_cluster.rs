@@ -28,6 +28,7 @@ fn the_page_starts_a_cluster_with_everything_on() {
     assert_eq!(status["backup"]["state"], "on", "{status}");
     assert_eq!(status["keyspaces"][1]["name"], "team-a", "{status}");
     assert_eq!(status["auth_enabled"], true, "{status}");
+    assert_eq!(status["members"][0]["version"], env!("CARGO_PKG_VERSION"), "{status}");
     home.run("if grep -r a-value-in-plaintext cluster backup; then false; fi");
     let dump = home.run("quorate config dump cluster/members/127.0.0.1/quorate.yaml");
     assert!(dump.contains("auto-compaction-retention: \"1h\""), "{dump}");

@@ -71,6 +71,7 @@ fn report(shared: &SharedState, node: &Node) -> pb::MemberReportResponse {
     report.quota_bytes = quota.limit_bytes;
     report.fsync_latency_micros = u64::try_from(fsync_latency.as_micros()).unwrap_or(u64::MAX);
     report.history_id = node.history_id();
+    report.version = crate::version::BUILD.to_owned();
     report.is_encrypted = node.is_encrypted();
     report.is_default_keyspace = node.keyspace_name() == DEFAULT_KEYSPACE;
     if report.is_default_keyspace {

@@ -9,6 +9,8 @@ pub(super) fn render(status: &Status) -> Value {
     let mut document = check::health_document(&status.assessment, &status.observation);
     for (index, member) in status.observation.members.iter().enumerate() {
         document["members"][index]["client_urls"] = json!(member.client_urls);
+        document["members"][index]["version"] =
+            json!(super::versions::of(member).filter(|version| !version.is_empty()));
     }
     document["context"] = json!(status.context);
     document["keyspace"] = json!(status.keyspace);

@@ -5,6 +5,7 @@
 
 mod json;
 mod text;
+mod versions;
 
 use std::time::Duration;
 

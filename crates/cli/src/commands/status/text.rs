@@ -39,6 +39,7 @@ fn summary(status: &Status) -> Vec<String> {
     let quorum = if observation.quorum_error.is_some() { ", no quorum" } else { "" };
     let voters = format!("{} of {} voters up", values.voters_up, values.voters);
     lines.extend(field("Status:", &format!("{}, {voters}{quorum}", assessment.severity)));
+    lines.extend(super::versions::if_mixed(&observation.members).iter().flat_map(|text| field("Versions:", text)));
     lines.extend(field("Security:", &security(status)));
     lines.extend(field("Backup:", &backup(status)));
     lines
