@@ -84,7 +84,7 @@ impl RestoreJob {
         Error::blocked("RestoreFailed", format!("the restore failed; {advice}: {output}"))
     }
 
-    /// A restore that succeeds may still leave a keyspace out. The Job is deleted, so its warnings become events.
+    /// A restore that succeeds may still lack a keyspace's last writes. The Job is deleted, so its warnings become events.
     pub async fn publish_warnings(&self, owner: &Owner) -> Result<(), Error> {
         let Some(last) = self.pods(owner).await?.into_iter().max_by_key(Pod::creation_timestamp) else { return Ok(()) };
         let params = LogParams { limit_bytes: Some(LOG_BYTES_MAX), ..LogParams::default() };

@@ -49,8 +49,9 @@ restore:
   # At most one of these two. Without either, everything that is archived is restored.
   toTime: ""
   toRevision: 0
-  # As --timeline and --skip-keyspace of `quorate backup restore`.
+  # As --timeline of `quorate backup restore`.
   timeline: ""
+  # Keyspaces to leave out. The restore fails if the archive lacks any other.
   skipKeyspaces: []
 
 persistence:

@@ -196,7 +196,7 @@ pub struct ClusterRestore {
     pub to_revision: Option<i64>,
     /// Chooses among the archive's timelines, as listed by `quorate backup list`.
     pub timeline: Option<String>,
-    /// Keyspaces to leave out, such as one whose backup is damaged.
+    /// Keyspaces to leave out. The restore fails if the archive lacks any other, or its backup is damaged.
     #[schemars(extend("default" = []))]
     pub skip_keyspaces: Vec<String>,
 }

@@ -296,7 +296,9 @@ spec:
                 properties:
                   skipKeyspaces:
                     default: []
-                    description: Keyspaces to leave out, such as one whose backup is damaged.
+                    description: >-
+                      Keyspaces to leave out. The restore fails if the archive lacks any other, or
+                      its backup is damaged.
                     items:
                       type: string
                     type: array

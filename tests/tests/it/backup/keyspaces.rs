@@ -288,7 +288,11 @@ mod slow {
         {
             assert!(report.contains(expected), "{report}");
         }
-        let restored = archive.restore(ClusterSpec::new(3).flag(&key), &[&key, "--to-time", &early]).await;
+        let strict = [&key, "--to-time", &early, "--require-all-keyspaces"];
+        let error = archive.rejected_restore(&strict);
+        assert!(error.contains("keyspace zoned would be dropped: it is limited") && !error.contains("late"), "{error}");
+        let flags = [&strict[..], &["--skip-keyspace=zoned"]].concat();
+        let restored = archive.restore(ClusterSpec::new(3).flag(&key), &flags).await;
         assert_eq!(names(&restored).await, ["default", "locked", "single"]);
         for name in ["locked", "single"] {
             assert_eq!(read(&restored, name).await, "secret-early");
@@ -395,5 +399,7 @@ mod slow {
         // What remains is an archive in format 1, whose base still names the keyspace.
         std::fs::remove_dir_all(newest.join("keyspaces")).unwrap();
         assert!(archive.restore_report(&[]).contains("keyspace a is NOT restored: the archive has only the default"));
+        assert!(archive.rejected_restore(&["--require-all-keyspaces"]).contains("keyspace a would be dropped"));
+        archive.restore_report(&["--require-all-keyspaces", "--skip-keyspace=a"]);
     }
 }
