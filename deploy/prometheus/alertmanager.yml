@@ -14,6 +14,10 @@ receivers:
       - url: http://127.0.0.1:5001/
 
 inhibit_rules:
+  # A more specific alert has already paged.
+  - source_matchers: [severity = critical, alertname != QuorateHealthCritical]
+    target_matchers: [alertname = QuorateHealthCritical]
+    equal: [quorate_cluster]
   # QuorateMemberDown still notifies, because it names the members to restart.
   - source_matchers: [alertname = QuorateNoQuorum]
     target_matchers: ['alertname =~ "Quorate(VotersMissing|SLOBurnFast|SLOBurnSlow|TrafficAnomaly|BackupInactive)"']

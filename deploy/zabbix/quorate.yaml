@@ -32,6 +32,9 @@ zabbix_export:
         - macro: '{$QUORATE.NO_LEADER.TIME}'
           value: '1m'
           description: How long a member may be without a leader.
+        - macro: '{$QUORATE.HEALTH.TIME}'
+          value: '2m'
+          description: How long the health check must report a problem. A keyspace is unavailable during each election.
         - macro: '{$QUORATE.LEADER_CHANGES.MAX}'
           value: '4'
           description: Leader changes in 15 minutes.
@@ -41,6 +44,9 @@ zabbix_export:
         - macro: '{$QUORATE.FSYNC.SECONDS.MAX}'
           value: '0.05'
           description: Mean WAL fsync time over 10 minutes.
+        - macro: '{$QUORATE.FSYNC.UPTIME.MIN}'
+          value: '15m'
+          description: How long after a start the fsync time is ignored. Longer than the 10 minutes of its mean.
         - macro: '{$QUORATE.QUOTA.PERCENT.MAX}'
           value: '80'
           description: Database size as a share of the quota.
@@ -97,6 +103,30 @@ zabbix_export:
           preprocessing:
             - type: PROMETHEUS_PATTERN
               parameters: [quorate_out_of_service, value, '']
+              error_handler: DISCARD_VALUE
+        # The verdict of `quorate check health` on the whole cluster, which the leader reports. Certificates have triggers of
+        # their own, because short-lived ones need other thresholds.
+        - uuid: 2d531ad76d49457eaf0f84a3ec431695
+          name: 'Quorate: Critical health findings'
+          key: quorate.health.critical
+          type: DEPENDENT
+          master_item: {key: quorate.metrics}
+          delay: '0'
+          tags: [{tag: component, value: health}]
+          preprocessing:
+            - type: PROMETHEUS_PATTERN
+              parameters: ['quorate_health_findings{severity="critical",check!="certificate"}', function, count]
+              error_handler: DISCARD_VALUE
+        - uuid: 0b572f26db70438bb6c186b81b5805c9
+          name: 'Quorate: Warning health findings'
+          key: quorate.health.warning
+          type: DEPENDENT
+          master_item: {key: quorate.metrics}
+          delay: '0'
+          tags: [{tag: component, value: health}]
+          preprocessing:
+            - type: PROMETHEUS_PATTERN
+              parameters: ['quorate_health_findings{severity="warning",check!="certificate"}', function, count]
               error_handler: DISCARD_VALUE
         - uuid: d616a1ec00994b6089aec07914479546
           name: 'Quorate: Version'
@@ -432,6 +462,19 @@ zabbix_export:
               error_handler: DISCARD_VALUE
             - {type: SIMPLE_CHANGE, parameters: ['']}
   triggers:
+    - uuid: 072e02f6c4454110b5d04e52c82c7337
+      name: 'Quorate: Cluster health is CRITICAL'
+      expression: min(/Quorate by HTTP/quorate.health.critical,{$QUORATE.HEALTH.TIME})>0
+      priority: HIGH
+      description: See docs/operations/RUNBOOKS.md#quoratehealthcritical
+    - uuid: 558e7bdc5a074def934cc26d99621d4e
+      name: 'Quorate: Cluster health is WARNING'
+      expression: min(/Quorate by HTTP/quorate.health.warning,{$QUORATE.HEALTH.TIME})>0
+      priority: WARNING
+      description: See docs/operations/RUNBOOKS.md#quoratehealthfinding
+      dependencies:
+        - name: 'Quorate: Cluster health is CRITICAL'
+          expression: min(/Quorate by HTTP/quorate.health.critical,{$QUORATE.HEALTH.TIME})>0
     - uuid: 2ce12a3c80814805a6d2babcb8ac6c15
       name: 'Quorate: Member is unreachable'
       expression: nodata(/Quorate by HTTP/quorate.starting,{$QUORATE.DOWN.TIME})=1
@@ -467,9 +510,12 @@ zabbix_export:
       dependencies:
         - name: 'Quorate: Member has no leader'
           expression: max(/Quorate by HTTP/quorate.has_leader,{$QUORATE.NO_LEADER.TIME})=0
+    # A restart resets both counters. Zabbix notices that only in one that has fallen, so the other alone may grow.
     - uuid: cfb5fa0fdfff4706837720158b4df8c0
       name: 'Quorate: WAL fsync is slow'
       expression: >-
+        now()-last(/Quorate by HTTP/quorate.start_time)>{$QUORATE.FSYNC.UPTIME.MIN} and
+        avg(/Quorate by HTTP/quorate.fsync.rate,10m)>0 and
         avg(/Quorate by HTTP/quorate.fsync.busy,10m)>
         avg(/Quorate by HTTP/quorate.fsync.rate,10m)*{$QUORATE.FSYNC.SECONDS.MAX}
       priority: WARNING

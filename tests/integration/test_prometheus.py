@@ -16,7 +16,14 @@ import yaml
 
 from harness import DEPLOY, QUORATE, ROOT
 from harness.cluster import Cluster, http_get
-from harness.monitoring import anchors, install_monitor_certs, link_exists, tls_cluster, with_test_addresses
+from harness.monitoring import (
+    anchors,
+    fill_keyspace,
+    install_monitor_certs,
+    link_exists,
+    tls_cluster,
+    with_test_addresses,
+)
 from harness.process import Arg, Daemons, run, wait_for
 
 pytestmark = pytest.mark.tools(apt=["prometheus", "prometheus-alertmanager"])
@@ -180,7 +187,9 @@ def test_every_dashboard_query_and_rule_selector_returns_data(
     # A backup that fails, because a health finding has a series only while it lasts.
     (work / "not-a-directory").touch()
     failing = ("--backup-url", (work / "not-a-directory/archive").as_uri())
-    production.cli("keyspace", "create", "unsaved", *failing, "--command-timeout=60s")
+    production.cli("keyspace", "create", "unsaved", *failing, "--quota=1MiB", "--command-timeout=60s")
+    # And a critical one, which only a named keyspace has.
+    fill_keyspace(production, "unsaved")
     start_prometheus(daemons, config)
 
     queries = {
@@ -204,6 +213,14 @@ def test_every_dashboard_query_and_rule_selector_returns_data(
         wait_for("every query to return data", load_and_query)
     finally:
         print("Queries without data:", *sorted(empty), sep="\n")
+
+    tiles = {panel["title"]: panel["targets"][0]["expr"] for panel in dashboard()["panels"] if panel["type"] == "stat"}
+
+    def tile(title: str, cluster: str) -> float:
+        (series,) = query(tiles[title].replace("$cluster", cluster))
+        return float(series["value"][1])
+
+    assert tile("Health", "production") == 2 and tile("Alarms", "production") > 0
 
     healthy = "quorate_cluster:healthy_voters:sum"
     wait_for("a count per cluster", lambda: by_cluster(healthy) == {"production": 3, "staging": 1})

@@ -1,13 +1,16 @@
 """deploy/zabbix: the template, imported into a real Zabbix that monitors three members over mTLS."""
 
+import itertools
 import re
+import threading
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
 import pytest
 import yaml
 
 from harness import DEPLOY
-from harness.monitoring import install_monitor_certs, link_exists, tls_cluster
+from harness.monitoring import fill_keyspace, install_monitor_certs, link_exists, tls_cluster
 from harness.process import Daemons, run, wait_for
 from harness.zabbix import PACKAGES, Zabbix
 
@@ -40,6 +43,37 @@ def import_template(zabbix: Zabbix) -> str:
     return template["templateid"]
 
 
+def add_restarted_idle_member(zabbix: Zabbix, template: str) -> str:
+    """A member that is back at the same number of fsyncs after each restart, which took 5 µs longer. Returns its id."""
+    scrapes = itertools.count(1)
+
+    class Metrics(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            fsync = "etcd_disk_wal_fsync_duration_seconds"
+            self.send_response(200)
+            self.end_headers()
+            page = f"process_start_time_seconds 1\n{fsync}_count 4\n{fsync}_sum {next(scrapes) * 5e-6:f}\n"
+            self.wfile.write(page.encode())
+
+    server = HTTPServer(("127.0.0.1", 0), Metrics)
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+    macros = {"INTERVAL": "3s", "SCHEME": "http", "PORT": str(server.server_port), "TLS.CERT": "", "TLS.KEY": ""}
+    (group,) = zabbix.call("hostgroup.create", name="Idle")["groupids"]
+    return add_host(zabbix, "idle", group, template, "127.0.0.1", macros)
+
+
+def add_host(zabbix: Zabbix, name: str, group: str, template: str, address: str, macros: dict[str, str]) -> str:
+    (host,) = zabbix.call(
+        "host.create",
+        host=name,
+        groups=[{"groupid": group}],
+        templates=[{"templateid": template}],
+        interfaces=[{"type": 1, "main": 1, "useip": 1, "ip": address, "dns": "", "port": "10050"}],
+        macros=[{"macro": f"{{$QUORATE.{macro}}}", "value": value} for macro, value in macros.items()],
+    )["hostids"]
+    return host
+
+
 @pytest.mark.slow
 @pytest.mark.tools(apt=[*PACKAGES, "openssl"])
 def test_items_fill_and_triggers_follow_faults(daemons: Daemons, work: Path) -> None:
@@ -59,18 +93,13 @@ def test_items_fill_and_triggers_follow_faults(daemons: Daemons, work: Path) -> 
     (group,) = zabbix.call("hostgroup.create", name="Quorate")["groupids"]
     for index, address in enumerate(cluster.addresses):
         macros = {"INTERVAL": "3s", "DOWN.TIME": "30s", "NO_LEADER.TIME": "10s", "BACKUP.BASE.AGE.MAX": "1s"}
+        macros |= {"HEALTH.TIME": "10s"}
         if index == 0:
             # Thresholds that any certificate, disk and backup exceed.
             macros |= {"CERT.WARN": "36500d", "FSYNC.SECONDS.MAX": "0", "DISK.FREE.PERCENT.MIN": "101"}
-            macros |= {"BACKUP.LAG.MAX": "-1"}
-        zabbix.call(
-            "host.create",
-            host=f"n{index + 1}",
-            groups=[{"groupid": group}],
-            templates=[{"templateid": template}],
-            interfaces=[{"type": 1, "main": 1, "useip": 1, "ip": address, "dns": "", "port": "10050"}],
-            macros=[{"macro": f"{{$QUORATE.{name}}}", "value": value} for name, value in macros.items()],
-        )
+            macros |= {"BACKUP.LAG.MAX": "-1", "FSYNC.UPTIME.MIN": "0"}
+        add_host(zabbix, f"n{index + 1}", group, template, address, macros)
+    idle_host = add_restarted_idle_member(zabbix, template)
     zabbix.start_server(certs)
 
     def items() -> list[dict]:
@@ -115,6 +144,19 @@ def test_items_fill_and_triggers_follow_faults(daemons: Daemons, work: Path) -> 
     for index in (1, 2):
         cluster.start(index)
     wait_for("the recovery", lambda: not outage & problems(), timeout=180)
+
+    fsync = {"description": "Quorate: WAL fsync is slow"}
+    (slow,) = zabbix.call("trigger.get", hostids=idle_host, filter=fsync, output=["value", "error"])
+    assert (slow["value"], slow["error"]) == ("0", "")
+
+    def is_critical() -> bool:
+        return any(name == "Cluster health is CRITICAL" for _, name in problems())
+
+    wait_for("a verdict that is not critical", lambda: not is_critical() and values("health.critical") == [0, 0, 0])
+    cluster.cli("keyspace", "create", "orders", "--quota=1MiB", "--command-timeout=60s")
+    fill_keyspace(cluster, "orders")
+    assert cluster.cli("check", "health", check=False).returncode == 2
+    wait_for("the named keyspace's alarm", is_critical)
 
     full = {("n1", "Quota is nearly full"), ("n1", "NOSPACE alarm")}
     assert not full & problems()

@@ -51,11 +51,23 @@ groups:
         annotations:
           summary: "The trash of {{ $labels.quorate_cluster }} may hold writes that are not served."
           runbook_url: docs/operations/RUNBOOKS.md#quoratetrashnotempty
-      # The checks that are left out have alerts of their own, so a new kind of finding needs no rule.
+      # These two rules report the verdict of `quorate check health`, so a new kind of finding needs no rule. They leave
+      # out certificates, whose own alerts allow for short-lived ones.
+      - alert: QuorateHealthCritical
+        expr: |
+          max by (quorate_cluster, check) (
+            quorate_health_findings{quorate_cluster!="", severity="critical", check!="certificate"}
+          ) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "The health check of {{ $labels.quorate_cluster }} has a critical finding of the kind {{ $labels.check }}."
+          runbook_url: docs/operations/RUNBOOKS.md#quoratehealthcritical
+      # The other checks that are left out have alerts with the same conditions.
       - alert: QuorateHealthFinding
         expr: |
           max by (quorate_cluster, check) (max_over_time(quorate_health_findings{quorate_cluster!="", severity!="ok",
-            check!~"quorum|alarm|lag|disk|quota|fsync|certificate|split_brain|trash"}[2m])) > 0
+            check!~"quorum|alarm|certificate|split_brain|trash"}[2m])) > 0
         for: 30m
         labels: {severity: warning}
         annotations:

@@ -225,3 +225,31 @@ tests:
             exp_annotations:
               summary: The health check of a has a finding of the kind tls.
               runbook_url: docs/operations/RUNBOOKS.md#quoratehealthfinding
+
+  - name: the verdict of the health check, compared with an election and a short-lived certificate
+    interval: 1m
+    input_series:
+      - series: 'quorate_health_findings{quorate_cluster="a", instance="a1", check="backup", severity="critical"}'
+        values: 1x3 stale
+      - series: 'quorate_health_findings{quorate_cluster="a", instance="a1", check="keyspace", severity="critical"}'
+        values: _ 1 stale
+      - series: 'quorate_health_findings{quorate_cluster="a", instance="a1", check="certificate", severity="critical"}'
+        values: 1x32
+      - series: 'quorate_health_findings{quorate_cluster="a", instance="a1", check="disk", severity="warning"}'
+        values: 1x32
+    alert_rule_test:
+      - {alertname: QuorateHealthCritical, eval_time: 1m}
+      - alertname: QuorateHealthCritical
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {severity: critical, quorate_cluster: a, check: backup}
+            exp_annotations:
+              summary: The health check of a has a critical finding of the kind backup.
+              runbook_url: docs/operations/RUNBOOKS.md#quoratehealthcritical
+      - alertname: QuorateHealthFinding
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {severity: warning, quorate_cluster: a, check: disk}
+            exp_annotations:
+              summary: The health check of a has a finding of the kind disk.
+              runbook_url: docs/operations/RUNBOOKS.md#quoratehealthfinding

@@ -1,13 +1,14 @@
 """What the tests of the monitoring integrations share: a cluster with client mTLS, and links into the manual."""
 
 import re
+import secrets
 import shutil
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from harness import QUORATE, ROOT
 from harness.cluster import Cluster
-from harness.process import Arg, Daemons, run
+from harness.process import Arg, Daemons, run, wait_for
 
 
 def tls_cluster(daemons: Daemons, work: Path, flags: Callable[[int], Sequence[Arg]] = lambda _: ()) -> Cluster:
@@ -19,6 +20,15 @@ def tls_cluster(daemons: Daemons, work: Path, flags: Callable[[int], Sequence[Ar
     server += ["--trusted-ca-file", certs / "ca.crt", "--client-cert-auth"]
     client: list[Arg] = ["--cacert", certs / "ca.crt", "--cert", certs / "client.crt", "--key", certs / "client.key"]
     return Cluster(daemons, work, flags=lambda index: [*server, *flags(index)], client_tls=client)
+
+
+def fill_keyspace(cluster: Cluster, name: str) -> None:
+    """Writes until a keyspace with a small quota has the NOSPACE alarm."""
+
+    def put() -> str:
+        return cluster.cli(f"--keyspace={name}", "put", "filler", secrets.token_hex(60_000), check=False).stderr
+
+    wait_for("NOSPACE", lambda: any("database space exceeded" in put() for _ in range(10)))
 
 
 def install_monitor_certs(work: Path, directory: Path, owner: str) -> None:
