@@ -5,6 +5,7 @@ The cookbook's own code declares the resources. `execute` then stands in for Che
 
 import json
 import subprocess
+import time
 from contextlib import closing
 from pathlib import Path
 
@@ -15,13 +16,14 @@ from harness import DEPLOY
 from harness.declared import CONTENT, SECRETS, assert_applied, assert_files_are_private
 from harness.machines import Machine, Machines
 from harness.object_stores import MINIO
-from harness.packaged import APT, DEB, Certificates, assert_secrets_are_private
+from harness.packaged import APT, DEB, Certificates, assert_secrets_are_private, invocation, replace_binary
 from harness.process import run, wait_for
 
 pytestmark = pytest.mark.tools(apt=[*APT, "rubocop", "ruby", "ruby-chef-utils"])
 
 COOKBOOK = DEPLOY / "chef/quorate"
 RECORDER = Path(__file__).parent / "harness/chef_resources.rb"
+NEEDS_RESTART = DEPLOY / "puppet/quorate/files/needs-restart.sh"
 FILES = ["ca.crt", "member.crt", "member.key"]
 CLIENT_FILES = ["client.crt", "client.key"]
 PLACEHOLDERS = dict.fromkeys(FILES, "pem")
@@ -39,6 +41,10 @@ def resources(fqdn: str, tls: dict[str, str], **attributes) -> list[dict]:
     result = evaluate(fqdn, tls, **attributes)
     assert result.returncode == 0, result.stderr
     return json.loads(result.stdout)
+
+
+def succeeds(host: Machine, command: str) -> bool:
+    return host.run("sh", "-c", command, check=False).returncode == 0
 
 
 def execute(host: Machine, resource: dict) -> None:
@@ -59,12 +65,13 @@ def execute(host: Machine, resource: dict) -> None:
         case "service":
             assert resource["action"] == ["enable", "start"]
             host.run("systemctl", "enable", name)
-            assert host.run("sh", "-c", resource["status_command"], check=False).returncode != 0
-            # A first run starts the service, and its notifications then restart it.
-            for command in ("start_command", "restart_command"):
-                host.run("sh", "-c", resource[command])
             status = resource["status_command"]
-            wait_for("the status command to pass", lambda: host.run("sh", "-c", status, check=False).returncode == 0)
+            if not succeeds(host, status):
+                host.run("sh", "-c", resource["start_command"])
+            wait_for("the status command to pass", lambda: succeeds(host, status))
+        case "execute":
+            if succeeds(host, resource["only_if"]):
+                host.run("sh", "-c", resource["command"])
         case other:
             pytest.fail(f"unknown resource type {other}")
 
@@ -77,8 +84,8 @@ def test_settings_stay_text_and_restarts_are_optional():
     settings = {"initial-cluster-token": 'a: "b" # c', "name": "no", "auto-compaction-retention": "10"}
     for restart in (True, False):
         declared = resources("db1", PLACEHOLDERS, settings=settings, restart_on_change=restart)
-        notifying = [resource["name"] for resource in declared if "notifies" in resource]
-        assert notifying == (["quorate", "/etc/quorate.yaml"] if restart else [])
+        guards = [resource["only_if"] for resource in declared if resource["name"] == "restart quorate"]
+        assert [NEEDS_RESTART.read_text().endswith(f"\n{guard}") for guard in guards] == ([True] if restart else [])
     (config,) = (resource["content"] for resource in declared if resource["name"] == "/etc/quorate.yaml")
     assert settings.items() <= yaml.safe_load(config).items()
 
@@ -124,6 +131,37 @@ def test_declared_resources_form_a_cluster(network, work):
         certs.cli(hosts[0], "put", "key", "value")
         assert certs.get(hosts[2], "key") == "value"
         certs.assert_secured(hosts[0])
+
+
+@pytest.mark.slow
+def test_a_member_restarts_if_it_is_older_than_its_files(network, work):
+    certs = Certificates(work / "certs", ["db1"])
+    tls, items = {file: certs.read(file) for file in FILES}, {"store": {"AWS_REGION": "a"}}
+    with closing(Machines(network)) as machines:
+        host = machines.boot("db1")
+        host.upload(DEB, "/root/quorate.deb")
+        for resource in resources("db1", tls, items=items, cluster_size=1, backup_credentials_item="store"):
+            execute(host, resource)
+        host.wait_active("quorate")
+        commands = [resource for resource in resources("db1", tls, cluster_size=1) if resource["type"] == "execute"]
+
+        def restarts() -> bool:
+            # The guard cannot tell a change in the second of the start from one just before it.
+            time.sleep(1)
+            before = invocation(host)
+            for resource in commands:
+                execute(host, resource)
+            wait_for("the restart to end", lambda: not host.unit("quorate", "Job"))
+            return invocation(host) != before
+
+        credentials = host.path("/etc/quorate.env")
+        assert [restarts(), credentials.exists(), restarts()] == [True, False, False]
+        replace_binary(host)
+        assert [restarts(), restarts()] == [True, False]
+        host.run("touch", "--date=tomorrow", "/etc/quorate.yaml")
+        assert not restarts()
+        credentials.write_text("AWS_REGION=not-from-chef\n")
+        assert [restarts(), credentials.exists()] == [True, True]
 
 
 @pytest.mark.slow

@@ -74,8 +74,18 @@ def apply(host: Machine, certs: Certificates, expected: int, **parameters) -> su
     return result
 
 
+def repack(host: Machine) -> str:
+    """Makes a package with a later version, and returns its path."""
+    host.run("dpkg-deb", "--raw-extract", "/root/quorate.deb", "/root/next")
+    host.run("sed", "--in-place", "/^Version:/s/$/+next/", "/root/next/DEBIAN/control")
+    host.run("dpkg-deb", "-Znone", "--build", "/root/next", "/root/next.deb")
+    return "/root/next.deb"
+
+
+@pytest.mark.tools(apt=["shellcheck"])
 def test_lint():
     run("puppet-lint", "--fail-on-warnings", MODULE)
+    run("shellcheck", MODULE / "files/needs-restart.sh")
 
 
 def test_apply_gives_a_serving_member_and_then_changes_nothing(machines, work):
@@ -135,6 +145,17 @@ def test_changes_restart_the_member_and_bad_ones_change_nothing(machines, work):
     wait_for("a restart", lambda: invocation(host) != before)
     host.wait_active("quorate")
     assert certs.get(host, "key") == "value"
+
+    # A run that fails on a setting has already changed other files. The next one changes none, and still restarts.
+    single["settings"] = {"log-level": "warn"}
+    for change in ({"backup_credentials": {"AWS_REGION": "a"}}, {}, {"package_source": repack(host)}):
+        before = invocation(host)
+        apply(host, certs, CHANGED | FAILED, **single | change | {"settings": {"log-levle": "warn"}})
+        assert invocation(host) == before
+        apply(host, certs, CHANGED, **single | change)
+        wait_for("a restart", lambda before=before: invocation(host) != before)
+        host.wait_active("quorate")
+    apply(host, certs, UNCHANGED, **single | change)
 
 
 @pytest.mark.slow

@@ -10,9 +10,9 @@ require 'json'
 class Resource
   PROPERTIES = {
     directory: %i[mode recursive],
-    dpkg_package: %i[action notifies options source],
-    execute: %i[command live_stream not_if],
-    file: %i[backup content group mode notifies owner sensitive verify],
+    dpkg_package: %i[action options source],
+    execute: %i[command live_stream not_if only_if],
+    file: %i[backup content group mode owner sensitive verify],
     remote_file: %i[checksum mode source],
     service: %i[action restart_command start_command status_command]
   }.freeze

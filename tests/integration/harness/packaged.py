@@ -31,6 +31,12 @@ def invocation(machine: Machine) -> str:
     return machine.unit("quorate", "InvocationID")
 
 
+def replace_binary(machine: Machine) -> None:
+    """Does to the running member what installing another version does."""
+    machine.run("cp", "/usr/bin/quorate", "/usr/bin/quorate.new")
+    machine.run("mv", "/usr/bin/quorate.new", "/usr/bin/quorate")
+
+
 def assert_secrets_are_private(machine: Machine) -> None:
     """Checks the permissions of the backup credentials and the encryption key."""
     modes = machine.run("stat", "--format=%U:%G %a", "/etc/quorate.env", "/etc/quorate/encryption.key")

@@ -23,7 +23,7 @@ default['quorate']['encryption_key_item'] = nil
 default['quorate']['encryption_old_key_item'] = nil
 # Top-level keys to add or replace in /etc/quorate.yaml.
 default['quorate']['settings'] = {}
-# Whether a new package or configuration restarts the member.
+# Whether to restart a member that is older than its package or configuration.
 default['quorate']['restart_on_change'] = true
 # The encrypted data bag item that holds ca.crt, member.crt and member.key.
 default['quorate']['tls_data_bag'] = 'quorate'

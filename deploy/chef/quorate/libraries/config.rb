@@ -6,6 +6,7 @@ require 'yaml'
 module Quorate
   # Builds /etc/quorate.yaml from the node's `quorate` attributes, and /etc/quorate.env from a data bag item.
   module Config
+    HEADER = '# Managed by Chef.'
     CERTS = '/etc/quorate/certs'
     KEY_FILE = '/etc/quorate/encryption.key'
     OLD_KEY_FILE = '/etc/quorate/encryption-old.key'
@@ -35,14 +36,14 @@ module Quorate
     def self.render(attributes)
       config = DEFAULTS.merge(membership(attributes), protection(attributes), attributes['settings']).compact
       # The round trip turns Chef's attribute classes into plain ones, which YAML writes without Ruby tags.
-      "# Managed by Chef.\n#{JSON.parse(JSON.generate(config)).to_yaml}"
+      "#{HEADER}\n#{JSON.parse(JSON.generate(config)).to_yaml}"
     end
 
     # @param item [#to_hash] a data bag item; its fields in upper case are the variables
     # @return [String] the content of a systemd environment file
     def self.environment(item)
       variables = item.to_hash.select { |name, _| /\A[A-Z][A-Z0-9_]*\z/.match?(name) }
-      "# Managed by Chef.\n#{variables.sort.map { |name, value| "#{name}=#{JSON.generate(value.to_s)}\n" }.join}"
+      "#{HEADER}\n#{variables.sort.map { |name, value| "#{name}=#{JSON.generate(value.to_s)}\n" }.join}"
     end
 
     def self.protection(attributes)

@@ -16,7 +16,6 @@ dpkg_package 'quorate' do
   source '/var/cache/quorate.deb'
   options '--force-confold'
   action :upgrade
-  notifies :restart, 'service[quorate]' if quorate['restart_on_change']
 end
 
 directory Quorate::Config::CERTS do
@@ -52,7 +51,6 @@ end
     mode '0640'
     sensitive true
     backup false
-    notifies :restart, 'service[quorate]' if quorate['restart_on_change']
   end
 end
 
@@ -66,7 +64,12 @@ if (credentials_item = quorate['backup_credentials_item'])
     mode '0600'
     sensitive true
     backup false
-    notifies :restart, 'service[quorate]' if quorate['restart_on_change']
+  end
+else
+  # A file that is gone has no time, so the configuration's time tells the restart's guard of the change.
+  execute 'remove the backup credentials' do
+    command 'touch --no-create /etc/quorate.yaml && rm /etc/quorate.env'
+    only_if "grep -qsxF '#{Quorate::Config::HEADER}' /etc/quorate.env"
   end
 end
 
@@ -76,7 +79,6 @@ file '/etc/quorate.yaml' do
   group 'quorate'
   mode '0640'
   verify '/usr/bin/quorate config check %{path}' # rubocop:disable Style/FormatStringToken
-  notifies :restart, 'service[quorate]' if quorate['restart_on_change']
 end
 
 # A member is not ready until the cluster has formed. The run must not wait for that, because the other hosts may come
@@ -86,6 +88,14 @@ service 'quorate' do
   restart_command 'systemctl restart --no-block quorate'
   status_command 'systemctl show --property=SubState --value quorate | grep -qxE "start|running"'
   action %i[enable start]
+end
+
+# Not a notification, which is lost if the run is interrupted.
+if quorate['restart_on_change']
+  execute 'restart quorate' do
+    command 'systemctl restart --no-block quorate'
+    only_if Quorate::NEEDS_RESTART
+  end
 end
 
 if quorate['apply_content']

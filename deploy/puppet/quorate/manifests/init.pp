@@ -9,7 +9,7 @@
 # @param cluster_size The number of voters. Further members are standbys.
 # @param zone The failure domain of this member.
 # @param settings Top-level keys to add or replace in /etc/quorate.yaml.
-# @param restart_on_change Whether a new package or configuration restarts the member.
+# @param restart_on_change Whether to restart a member that is older than its package or configuration.
 # @param backup_url The URL for continuous backup.
 # @param backup_retention How far back a restore from `backup_url` can go.
 # @param backup_credentials Environment variables for the object store, such as AWS_SECRET_ACCESS_KEY.
@@ -126,7 +126,16 @@ class quorate (
       content => $key,
       backup  => false,
       before  => File['/etc/quorate.yaml'],
-      notify  => if $restart_on_change { Service['quorate'] },
+    }
+  }
+
+  # A file that is gone has no time, so the configuration's time tells needs-restart.sh of the change.
+  unless $backup_credentials {
+    exec { 'quorate note removed credentials':
+      command => 'touch --no-create /etc/quorate.yaml',
+      onlyif  => 'test -e /etc/quorate.env',
+      path    => ['/usr/bin', '/bin'],
+      before  => File['/etc/quorate.env'],
     }
   }
 
@@ -161,11 +170,19 @@ class quorate (
     require  => File['/etc/quorate.yaml'],
   }
 
-  if $apply_content {
-    contain quorate::apply
+  # Not a notification, which is lost if the run fails before it reaches the service.
+  if $restart_on_change {
+    exec { 'quorate restart':
+      command  => 'systemctl restart --no-block quorate',
+      onlyif   => file('quorate/needs-restart.sh'),
+      provider => shell,
+      path     => ['/usr/bin', '/bin'],
+      require  => Service['quorate'],
+      before   => if $apply_content { Exec['quorate apply'] },
+    }
   }
 
-  if $restart_on_change {
-    [Package['quorate'], File['/etc/quorate.yaml', '/etc/quorate.env']] ~> Service['quorate']
+  if $apply_content {
+    contain quorate::apply
   }
 }
