@@ -1,5 +1,5 @@
 ---
-- name: Save a snapshot on the control node
+- name: Save every keyspace on the control node
   hosts: quorate
   become: true
   gather_facts: false

@@ -3,7 +3,6 @@
   hosts: quorate
   become: true
   gather_facts: false
-  force_handlers: true
   roles:
     - quorate
 

@@ -1,6 +1,7 @@
 """deploy/ansible, run by real Ansible over SSH and sudo against hosts that run systemd."""
 
 import json
+import os
 import re
 import shutil
 from collections.abc import Iterator
@@ -10,7 +11,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from harness import DEPLOY, declared
+from harness import DEPLOY, QUORATE, declared
 from harness.machines import Machine, Machines
 from harness.object_stores import MINIO
 from harness.packaged import (
@@ -22,6 +23,7 @@ from harness.packaged import (
     installed_version,
     invocation,
     packaged_version,
+    replace_binary,
 )
 from harness.previous_release import APT as PREVIOUS_APT
 from harness.previous_release import PreviousRelease
@@ -78,6 +80,7 @@ class Site:
             *("--extra-vars", json.dumps(variables), *options),
             env={
                 **environment(self.work),
+                "PATH": f"{QUORATE.parent}:{os.environ['PATH']}",
                 "ANSIBLE_SSH_ARGS": f"{ssh} -o ControlMaster=auto -o ControlPersist=600",
                 "ANSIBLE_SSH_CONTROL_PATH_DIR": f"{self.work}/ssh",
                 "ANSIBLE_PIPELINING": "true",
@@ -144,6 +147,12 @@ def test_install_and_reconfigure(site):
     assert settings.items() <= yaml.safe_load(last.path("/etc/quorate.yaml").read_text()).items()
     site.assert_restarted_one_at_a_time(before)
 
+    # A run that was interrupted after it had installed a package leaves the same behind.
+    before = site.invocations()
+    replace_binary(first)
+    site.play("install.yml", quorate_settings=settings)
+    assert [old != new for old, new in zip(before, site.invocations(), strict=True)] == [True, False, False]
+
 
 @pytest.mark.slow
 @pytest.mark.tools(apt=[*HOST_TOOLS, *PREVIOUS_APT])
@@ -179,6 +188,12 @@ def test_backup_and_restore(site, work):
     first, second, last = site.hosts
     site.play("install.yml")
     site.certs.cli(first, "put", "key", "saved")
+    plain = work / "plain.db"
+    site.certs.cli(first, "snapshot", "save", plain)
+    (work / "password").write_text("secret")
+    site.certs.cli(first, "keyspace", "create", "orders", "--quota=1GiB", f"--root-password-file={work}/password")
+    in_orders = ("--keyspace=orders", "--user=root:secret")
+    site.certs.cli(first, *in_orders, "put", "order", "1")
 
     first.run("systemctl", "stop", "quorate")
     site.play("backup.yml")
@@ -187,13 +202,15 @@ def test_backup_and_restore(site, work):
 
     before = site.invocations()
     truncated = work / "truncated.db"
-    truncated.write_bytes(snapshot.read_bytes()[:-100])
+    truncated.write_bytes(snapshot.read_bytes()[:5000])
     # A failure on one host must not stop the others.
     site.inventory["vars"]["quorate_snapshot"] = str(snapshot)
     site.inventory["hosts"]["db3"]["quorate_snapshot"] = str(truncated)
-    assert re.search(r"fatal: \[db3\].*snapshot\.db", site.play("restore.yml", succeeds=False))
+    assert re.search(r"fatal: \[db3\].*unexpected end of data", site.play("restore.yml", succeeds=False))
     limited = site.play("restore.yml", "--limit=db2", succeeds=False, quorate_snapshot=str(snapshot))
     assert "must include every host" in limited
+    dropping = site.play("restore.yml", succeeds=False, quorate_snapshot=str(plain))
+    assert "no snapshot of these keyspaces: orders" in dropping
     assert site.invocations() == before
     assert site.certs.get(second, "key") == "overwritten"
 
@@ -204,10 +221,16 @@ def test_backup_and_restore(site, work):
 
     assert site.certs.voters(first) == NAMES
     assert [site.certs.get(host, "key") for host in site.hosts] == ["saved"] * 3
+    assert site.certs.cli(last, *in_orders, "get", "order").stdout == "order\n1\n"
+    assert "1.00 GiB" in site.certs.cli(last, "keyspace", "status", "orders").stdout
     site.certs.cli(last, "put", "key", "new")
     assert list(second.path("/var/lib/quorate").glob("replaced-*"))
     assert not [path for host in site.hosts for path in host.path("/var/tmp").glob("quorate-*.*")]
     assert changes(site.play("install.yml")) == [0, 0, 0]
+
+    site.play("restore.yml", quorate_snapshot=str(plain), quorate_skip_keyspaces=["orders"])
+    assert site.certs.get(last, "key") == "saved"
+    assert "orders" not in site.certs.cli(last, "keyspace", "list").stdout
 
 
 @pytest.mark.slow

@@ -272,6 +272,7 @@ def test_module_is_valid_and_passes_its_tests(cloud: str, work: Path) -> None:
     script = outputs["boot_script"]
     embedded = re.findall(r"<<'END_OF_FILE'\n(#.*?)^END_OF_FILE$", script, re.MULTILINE | re.DOTALL)
     assert len(embedded) == 2
+    assert (DEPLOY / "terraform/shared/cluster_snapshot.py").read_text() in script
     for text in [script, *embedded, outputs["replace_command"], outputs["unused_disks_command"]]:
         run("shellcheck", "--shell=bash", "-", stdin=text)
 
@@ -437,7 +438,11 @@ def test_lost_cluster_is_not_replaced_by_an_empty_one_and_can_be_restored(
     *lost, survivor = group.launch(3)
     group.wait_for_cluster()
     group.cli("put", "greeting", "hello")
-    backup = group.back_up(work / "backup.db")
+    (work / "password").write_text("secret")
+    group.cli("keyspace", "create", "orders", f"--root-password-file={work}/password")
+    in_orders = ("--keyspace=orders", "--user=root:secret")
+    group.cli(*in_orders, "put", "order", "1")
+    backup = group.back_up(work / "backup.tar")
     rejected = group.running[survivor].run(
         "quorate-node", "restore", group.running[survivor].upload(backup, "/root/backup.db"), check=False
     )
@@ -466,8 +471,9 @@ def test_lost_cluster_is_not_replaced_by_an_empty_one_and_can_be_restored(
     machine = group.running[names[0]]
     assert machine.run("quorate-node", "restore", "/etc/passwd", check=False).returncode != 0
     assert group.probe(names[0], "livez") == 200
-    machine.run("quorate-node", "restore", machine.upload(backup, "/root/backup.db"))
+    machine.run("quorate-node", "restore", machine.upload(backup, "/root/backup.tar"))
     group.wait_for_cluster()
+    assert group.cli(*in_orders, "get", "order").stdout == "order\n1\n"
     assert group.cli("get", "greeting", "--print-value-only").stdout == "hello\n"
 
 

@@ -68,6 +68,7 @@ pub fn check_python() -> Result<()> {
     mypy.args(["--strict", "--cache-dir"]).arg(target_dir().join("tools/mypy-cache"));
     exec(
         mypy.args(["harness", "conftest.py", "../../docs/repository_links.py"])
+            .arg("../../deploy/terraform/shared/cluster_snapshot.py")
             .current_dir(workspace_root().join("tests/integration")),
     )
 }

@@ -44,7 +44,7 @@ probe() {
 install_packages() {
     local -x DEBIAN_FRONTEND=noninteractive
     local entry missing=() apt=(apt-get --quiet --yes --no-install-recommends --option DPkg::Lock::Timeout=300)
-    for entry in curl=curl jq=jq mkfs.ext4=e2fsprogs openssl=openssl "${CLOUD_PACKAGES[@]}"; do
+    for entry in curl=curl jq=jq mkfs.ext4=e2fsprogs openssl=openssl python3=python3 "${CLOUD_PACKAGES[@]}"; do
         command -v "${entry%=*}" >/dev/null || missing+=("${entry#*=}")
     done
     if ((${#missing[@]})); then
@@ -59,16 +59,22 @@ install_packages() {
     "${apt[@]}" install "$scratch/quorate.deb"
 }
 
-# Issues certificates for this instance's address. The CA's key exists only in memory, and only during this function.
-certificates() {
-    local address
-    address=$(cloud_address)
+# Puts the CA in $secrets, which is in memory. The caller removes its key as soon as it has issued the certificates.
+fetch_ca() {
     cloud_secret "$CA_SECRET" >"$secrets/secret"
     openssl x509 -in "$secrets/secret" -out "$secrets/ca.crt" || fail "the secret must hold ca.crt and ca.key"
     openssl pkey -in "$secrets/secret" -out "$secrets/ca.key" || fail "the secret must hold ca.crt and ca.key"
+    rm "$secrets/secret"
+}
+
+# Issues certificates for this instance's address.
+certificates() {
+    local address
+    address=$(cloud_address)
+    fetch_ca
     quorate cert member member --dir "$secrets" --hosts "$address,$PEERS_NAME,$CLIENT_NAMES" >/dev/null
     quorate cert client root --dir "$secrets" >/dev/null
-    rm "$secrets/secret" "$secrets/ca.key"
+    rm "$secrets/ca.key"
     if [[ -e /etc/quorate/configured ]]; then
         openssl verify -CAfile /etc/quorate/ca.crt "$secrets/member.crt" >/dev/null ||
             fail "the secret holds a different CA than this cluster uses; keeping the current certificates"
@@ -162,16 +168,27 @@ setup() {
     touch /etc/quorate/configured
 }
 
-# Runs on every member at the same time, so only the leader uploads.
+cluster_snapshot() {
+    QUORATE_ENDPOINTS=https://127.0.0.1:2379 QUORATE_CACERT=/etc/quorate/ca.crt \
+        QUORATE_CERT=/etc/quorate/root.pem QUORATE_KEY=/etc/quorate/root.pem \
+        python3 /etc/quorate/cluster_snapshot.py "$@" "${KEY_OPTIONS[@]}"
+}
+
+# Runs on every member at the same time, so only the leader uploads. A named keyspace that cannot be saved fails the
+# task, but only after the upload of the others.
 backup() {
     probe leader || return 0
-    local name
-    name=$(date -u +%Y%m%dT%H%M%SZ).db
-    quorate --endpoints https://127.0.0.1:2379 --cacert /etc/quorate/ca.crt \
-        --cert /etc/quorate/root.pem --key /etc/quorate/root.pem snapshot save "$scratch/$name" "${KEY_OPTIONS[@]}"
-    quorate snapshot status "$scratch/$name" "${KEY_OPTIONS[@]}" >/dev/null
-    cloud_upload "$scratch/$name" "$name"
-    echo "uploaded $name"
+    local locked name file status=0
+    locked=$(cluster_snapshot locked)
+    if [[ $locked ]] && (fetch_ca); then
+        for name in $locked; do quorate cert client "root@$name" --dir "$secrets" --days 1 >/dev/null || true; done
+    fi
+    rm -f "$secrets/secret" "$secrets/ca.key"
+    file=$(cluster_snapshot save "$scratch/$(date -u +%Y%m%dT%H%M%SZ)" --certs "$secrets" ${IGNORE_ZONES:+--ignore-zones}) || status=$?
+    [[ $file ]] || return "$status"
+    cloud_upload "$file" "${file##*/}"
+    echo "uploaded ${file##*/}"
+    return "$status"
 }
 
 require_empty_member() {
@@ -225,8 +242,39 @@ start_from() {
     systemctl start quorate.service
 }
 
-# Usage: restore SNAPSHOT [OPTION...]
-restore() { start_from quorate snapshot restore "$@"; }
+# Usage: sort_options OPTION... Adds to KEY_OPTIONS, SKIP_OPTIONS and OTHER_OPTIONS.
+sort_options() {
+    while (($#)); do
+        if [[ $1 =~ ^--(skip-keyspace|encryption-[a-z-]+)$ ]]; then set -- "$1=${2-}" "${@:3}"; fi
+        case $1 in
+        --encryption-*) KEY_OPTIONS+=("$1") ;;
+        --skip-keyspace=*) SKIP_OPTIONS+=("$1") ;;
+        *) OTHER_OPTIONS+=("$1") ;;
+        esac
+        shift
+    done
+}
+
+# Usage: restore FILE [OPTION...], with the options of `quorate snapshot restore`, and --skip-keyspace.
+restore() {
+    local source=$1
+    sort_options "${@:2}"
+    require_empty_member
+    # A URL or a pipe can only be a plain snapshot.
+    if [[ -f $1 ]]; then
+        source=$scratch/default.db
+        cluster_snapshot unpack "$1" "$source" "${SKIP_OPTIONS[@]}"
+    fi
+    start_from quorate snapshot restore "$source" "${OTHER_OPTIONS[@]}"
+    if [[ -f $1 ]]; then restore-keyspaces "$1"; fi
+}
+
+# Usage: restore-keyspaces FILE [OPTION...]. The second half of `restore`, which waits for the other voters to join.
+restore-keyspaces() {
+    sort_options "${@:2}"
+    cluster_snapshot restore "$1" --scratch "$scratch" --members "$(jq '."cluster-size"' /etc/quorate.yaml)" "${SKIP_OPTIONS[@]}" ||
+        fail "the default keyspace is restored; add the missing ones with: quorate-node restore-keyspaces ${1@Q}"
+}
 
 # Usage: recover [OPTION...], with the options of `quorate backup restore` that select a point.
 recover() {
@@ -236,7 +284,7 @@ recover() {
     # shellcheck source=/dev/null
     source /etc/quorate.env
     set +a
-    start_from quorate backup restore "$archive" "$@"
+    QUORATE_REQUIRE_ALL_KEYSPACES=true start_from quorate backup restore "$archive" "$@"
 }
 
 clean_up() {
@@ -247,8 +295,8 @@ clean_up() {
     fi
 }
 
-KEY_OPTIONS=()
-if [[ $KEY_SECRET ]]; then KEY_OPTIONS=(--encryption-key-command "/usr/local/sbin/quorate-node key"); fi
+KEY_OPTIONS=() SKIP_OPTIONS=() OTHER_OPTIONS=()
+if [[ $KEY_SECRET ]]; then KEY_OPTIONS=("--encryption-key-command=/usr/local/sbin/quorate-node key"); fi
 
 case "${1-} $#" in
 # The server runs this one as its own user, which cannot create the directories below.
@@ -257,8 +305,8 @@ case "${1-} $#" in
     cloud_secret "$KEY_SECRET"
     exit
     ;;
-"setup 1" | "peers 1" | "certificates 1" | "backup 1" | "adopt 2" | "restore "[2-9] | "recover "*) ;;
-*) fail "usage: quorate-node setup | peers | certificates | backup | key | adopt DEVICE | restore SNAPSHOT [OPTION...] | recover [OPTION...]" ;;
+"setup 1" | "peers 1" | "certificates 1" | "backup 1" | "adopt 2" | "restore "[2-9] | "restore "?? | "restore-keyspaces "[2-9] | "restore-keyspaces "?? | "recover "*) ;;
+*) fail "usage: quorate-node setup | peers | certificates | backup | key | adopt DEVICE | restore[-keyspaces] FILE [OPTION...] | recover [OPTION...]" ;;
 esac
 scratch=$(mktemp -d -p /var/tmp)
 secrets=$(mktemp -d -p /run)

@@ -155,6 +155,13 @@ variable "backup_retention_days" {
   }
 }
 
+variable "backup_ignores_zones" {
+  description = "Whether the snapshots also cover keyspaces that are limited to some zones. Their data then leaves those zones."
+  type        = bool
+  default     = false
+  nullable    = false
+}
+
 variable "continuous_backup" {
   description = "Archives every write for point-in-time restore, in a bucket or container of its own."
   type        = bool
@@ -253,15 +260,17 @@ locals {
     PACKAGE_SHA256  = var.package_sha256
     PEERS_NAME      = local.peers_name
     CLIENT_NAMES    = join(",", concat([local.load_balancer], sort(var.dns_names)))
+    IGNORE_ZONES    = var.backup_ignores_zones ? "true" : ""
     SERVER_SETTINGS = jsonencode(merge(local.default_settings, var.server_settings, local.backup_settings, local.encryption_settings, local.fixed_settings))
     SERVER_ENV      = join("\n", [for key, value in local.archive_environment : "${key}=${value}"])
   })
 
   boot_script = templatefile("${path.module}/../shared/boot.sh.tftpl", {
-    settings     = { for key, value in local.node_settings : key => "'${replace(value, "'", "'\\''")}'" }
-    cloud_script = chomp(file("${path.module}/cloud.sh"))
-    node_script  = chomp(file("${path.module}/../shared/quorate-node.sh"))
-    backup_hours = join(",", range(0, 24, var.backup_interval_hours))
+    settings        = { for key, value in local.node_settings : key => "'${replace(value, "'", "'\\''")}'" }
+    cloud_script    = chomp(file("${path.module}/cloud.sh"))
+    node_script     = chomp(file("${path.module}/../shared/quorate-node.sh"))
+    snapshot_script = chomp(file("${path.module}/../shared/cluster_snapshot.py"))
+    backup_hours    = join(",", range(0, 24, var.backup_interval_hours))
   })
 }
 

@@ -16,4 +16,6 @@ quorate_apply_options: []
 quorate_health_options: []
 quorate_wait_seconds: 300
 quorate_backup_dir: "{{ playbook_dir }}/backups"
+quorate_backup_ignores_zones: false
+quorate_skip_keyspaces: []
 quorate_staging_dir: /var/tmp

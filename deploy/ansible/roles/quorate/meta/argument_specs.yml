@@ -71,7 +71,7 @@ argument_specs:
         elements: str
 
   backup:
-    short_description: Save a snapshot on the control node
+    short_description: Save every keyspace in a file on the control node
     options:
       quorate_backup_dir:
         description: The directory on the control node that receives the snapshot.
@@ -79,8 +79,15 @@ argument_specs:
       quorate_backup_host:
         description: The member to copy. Defaults to the first healthy one.
         type: str
+      quorate_backup_ignores_zones:
+        description: Whether to copy the keyspaces that are limited to some zones too.
+        type: bool
+      quorate_skip_keyspaces: &skip
+        description: Named keyspaces to leave out.
+        type: list
+        elements: str
       quorate_staging_dir: &staging
-        description: A directory on the hosts with space for two copies of the data.
+        description: A directory on the hosts with space for three copies of the data.
         type: path
 
   restore:
@@ -88,7 +95,8 @@ argument_specs:
     options:
       <<: *member
       quorate_snapshot:
-        description: The snapshot file on the control node.
+        description: A file from backup.yml or `quorate snapshot save`, on the control node.
         type: path
         required: true
+      quorate_skip_keyspaces: *skip
       quorate_staging_dir: *staging

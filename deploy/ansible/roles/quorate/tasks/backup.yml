@@ -9,7 +9,7 @@
 - name: Choose a member
   ansible.builtin.set_fact:
     quorate_source: "{{ quorate_backup_host | default(healthy | first | default('')) }}"
-    quorate_backup_file: "{{ quorate_backup_dir }}/{{ quorate_group }}-{{ now(true, '%Y%m%dT%H%M%SZ') }}.db"
+    quorate_backup_name: "{{ quorate_group }}-{{ now(true, '%Y%m%dT%H%M%SZ') }}"
   vars:
     healthy: >-
       {{ ansible_play_hosts | map('extract', hostvars) | selectattr('quorate_probe.rc', 'eq', 0)
@@ -34,19 +34,57 @@
         ansible_become: false
       register: quorate_staging
 
-    - name: Save the snapshot
-      ansible.builtin.command:
-        argv: "{{ quorate_cli + ['snapshot', 'save', quorate_staging.path ~ '/snapshot.db'] + quorate_key_options }}"
-      changed_when: true
+    - name: Upload the script
+      ansible.builtin.copy:
+        src: cluster_snapshot.py
+        dest: "{{ quorate_staging.path }}/"
+        mode: "0600"
 
-    - name: Verify the snapshot
+    - name: Find the keyspaces that need a certificate of their own
       ansible.builtin.command:
-        argv: "{{ [quorate_binary, 'snapshot', 'status', quorate_staging.path ~ '/snapshot.db'] + quorate_key_options }}"
+        argv: "{{ quorate_snapshot_script + ['locked'] + quorate_snapshot_options }}"
+      environment: "{{ quorate_cli_environment }}"
+      register: quorate_locked
       changed_when: false
+
+    # Without a certificate, that keyspace fails the run, but only after the others are saved.
+    - name: Issue the missing certificates on the control node
+      ansible.builtin.command:
+        argv: [quorate, cert, client, "root@{{ item }}", "--dir={{ quorate_certs_dir }}"]
+        creates: "{{ quorate_certs_dir }}/root@{{ item }}.crt"
+      loop: "{{ quorate_locked.stdout_lines }}"
+      delegate_to: localhost
+      vars:
+        ansible_become: false
+      register: quorate_issued
+      ignore_errors: true
+
+    - name: Lend the certificates to the member
+      ansible.builtin.copy:
+        src: "{{ quorate_certs_dir }}/root@{{ item.0 }}.{{ item.1 }}"
+        dest: "{{ quorate_staging.path }}/"
+        mode: "0600"
+      diff: false
+      loop: "{{ quorate_issued.results | reject('failed') | map(attribute='item') | product(['crt', 'key']) | list }}"
+
+    - name: Save and verify a snapshot of each keyspace
+      ansible.builtin.command:
+        argv: "{{ quorate_snapshot_script + command + zones + quorate_snapshot_options }}"
+      vars:
+        command: [save, "{{ quorate_staging.path }}/{{ quorate_backup_name }}", "--certs={{ quorate_staging.path }}"]
+        zones: "{{ ['--ignore-zones'] if quorate_backup_ignores_zones | bool else [] }}"
+      environment: "{{ quorate_cli_environment }}"
+      register: quorate_saved
+      changed_when: true
+      failed_when: not quorate_saved.stdout
+
+    - name: Name the file on the control node
+      ansible.builtin.set_fact:
+        quorate_backup_file: "{{ quorate_backup_dir }}/{{ quorate_saved.stdout | basename }}"
 
     - name: Give the snapshot to the login user
       ansible.builtin.file:
-        path: "{{ quorate_staging.path }}/snapshot.db"
+        path: "{{ quorate_saved.stdout }}"
         owner: "{{ quorate_staging.uid }}"
         mode: "0600"
 
@@ -61,7 +99,7 @@
 
     - name: Download the snapshot
       ansible.builtin.fetch:
-        src: "{{ quorate_staging.path }}/snapshot.db"
+        src: "{{ quorate_saved.stdout }}"
         dest: "{{ quorate_backup_file }}"
         flat: true
       vars:
@@ -69,7 +107,13 @@
 
     - name: Report the file
       ansible.builtin.debug:
-        msg: Saved {{ quorate_backup_file }}
+        msg: "{{ ['Saved ' ~ quorate_backup_file] + quorate_saved.stderr_lines }}"
+
+    - name: Require every keyspace
+      ansible.builtin.assert:
+        that: quorate_saved.rc == 0
+        fail_msg: "{{ quorate_backup_file }} is incomplete. See Backup and restore in the README. {{ quorate_saved.stderr }}"
+        quiet: true
 
   always:
     - name: Remove the staging directory

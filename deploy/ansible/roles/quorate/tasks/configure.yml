@@ -34,7 +34,6 @@
     - {flag: encryption-old-key-file, content: "{{ quorate_encryption_old_key }}"}
     - {flag: encryption-key-file, content: "{{ quorate_encryption_key }}"}
   when: item.flag in quorate_key_files
-  notify: Record that the member needs a restart
 
 - name: Write the backup credentials
   ansible.builtin.template:
@@ -45,14 +44,13 @@
     mode: "0600"
   no_log: true
   when: quorate_backup_credentials | length > 0
-  notify: Record that the member needs a restart
 
+# A file that is gone has no time, so the configuration's time tells needs-restart.sh of the change.
 - name: Remove unused backup credentials
-  ansible.builtin.file:
-    path: /etc/quorate.env
-    state: absent
+  ansible.builtin.shell:
+    cmd: touch --no-create /etc/quorate.yaml && rm /etc/quorate.env
+    removes: /etc/quorate.env
   when: quorate_backup_credentials | length == 0
-  notify: Record that the member needs a restart
 
 - name: Write the configuration
   ansible.builtin.template:
@@ -62,7 +60,3 @@
     group: quorate
     mode: "0640"
     validate: "{{ quorate_binary }} config check %s"
-  notify: Record that the member needs a restart
-
-- name: Run the handlers
-  ansible.builtin.meta: flush_handlers

@@ -10,7 +10,6 @@
     deb: /var/cache/quorate.deb
     allow_downgrade: true
   when: quorate_is_deb
-  notify: Record that the member needs a restart
 
 - name: Install the tarball
   when: not quorate_is_deb
@@ -29,4 +28,3 @@
         remote_src: true
         dest: /usr/local
         extra_opts: [--strip-components=1]
-      notify: Record that the member needs a restart

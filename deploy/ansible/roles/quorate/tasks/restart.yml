@@ -1,11 +1,9 @@
 ---
-- name: Look for a pending restart
-  ansible.builtin.stat:
-    path: "{{ quorate_restart_marker }}"
-  register: quorate_marker
+- name: Find out whether the member needs a restart
+  ansible.builtin.import_tasks: compare.yml
 
 - name: Restart the member
-  when: quorate_marker.stat.exists
+  when: quorate_comparison.rc == 0
   block:
     - name: Check that the cluster can spare the member
       ansible.builtin.import_tasks: health.yml

@@ -27,9 +27,29 @@
     - name: Upload the snapshot
       ansible.builtin.copy:
         src: "{{ quorate_snapshot }}"
-        dest: "{{ quorate_staging.path }}/snapshot.db"
+        dest: "{{ quorate_staging.path }}/backup"
         mode: "0600"
       diff: false
+
+    - name: Upload the script
+      ansible.builtin.copy:
+        src: cluster_snapshot.py
+        dest: "{{ quorate_staging.path }}/"
+        mode: "0600"
+
+    # From the disks, because the members may be down. The first line of a replica's marker is its keyspace.
+    - name: Find the keyspaces that the restore would replace
+      ansible.builtin.shell: for marker in {{ quorate_data_dir }}/keyspaces/*.replica; do [ ! -e "$marker" ] || awk NR==1 "$marker"; done
+      register: quorate_stored
+      changed_when: false
+
+    - name: Require a snapshot of every keyspace that is not in quorate_skip_keyspaces
+      ansible.builtin.command:
+        argv: "{{ quorate_snapshot_script + command + quorate_snapshot_options + ['--existing'] + existing }}"
+      vars:
+        command: [unpack, "{{ quorate_staging.path }}/backup", "{{ quorate_staging.path }}/snapshot.db"]
+        existing: "{{ quorate_members | map('extract', hostvars, ['quorate_stored', 'stdout_lines']) | flatten | select | unique | list }}"
+      changed_when: true
 
     # The random token gives the cluster a new ID.
     - name: Restore the snapshot into the staging directory
@@ -91,14 +111,28 @@
         argv: [mv, "{{ quorate_staging.path }}/data/member", "{{ quorate_data_dir }}/member"]
         creates: "{{ quorate_data_dir }}/member"
 
+    - name: Start the member
+      ansible.builtin.import_tasks: start.yml
+
+    - name: Wait for the member
+      ansible.builtin.import_tasks: wait.yml
+
+    - name: Restore the named keyspaces
+      ansible.builtin.command:
+        argv: "{{ quorate_snapshot_script + command + quorate_snapshot_options }}"
+      vars:
+        command:
+          - restore
+          - "{{ quorate_staging.path }}/backup"
+          - --scratch={{ quorate_staging.path }}
+          - --members={{ quorate_members | length }}
+          - --wait-seconds={{ quorate_wait_seconds }}
+      environment: "{{ quorate_cli_environment }}"
+      when: inventory_hostname == quorate_members[0]
+      changed_when: true
+
   always:
     - name: Remove the staging directory
       ansible.builtin.file:
         path: "{{ quorate_staging.path }}"
         state: absent
-
-- name: Start the member
-  ansible.builtin.import_tasks: start.yml
-
-- name: Wait for the member
-  ansible.builtin.import_tasks: wait.yml

@@ -3,8 +3,6 @@ quorate_is_deb: "{{ quorate_package | default('.deb') is search('[.]deb$') }}"
 quorate_binary: "{{ '/usr' if quorate_is_deb else '/usr/local' }}/bin/quorate"
 quorate_data_dir: /var/lib/quorate
 quorate_tls_dir: /etc/quorate/certs
-# A file instead of a restart handler, so that the next run finishes a rollout that was interrupted.
-quorate_restart_marker: /run/quorate.restart-required
 
 quorate_members: "{{ groups[quorate_group] }}"
 quorate_host: "{{ quorate_address | default(inventory_hostname) }}"
@@ -21,6 +19,17 @@ quorate_cli:
   - --cacert={{ quorate_tls_dir }}/ca.crt
   - --cert={{ quorate_tls_dir }}/client.crt
   - --key={{ quorate_tls_dir }}/client.key
+
+# cluster_snapshot.py takes the same from its environment.
+quorate_cli_environment:
+  QUORATE_ENDPOINTS: https://{{ quorate_host }}:2379
+  QUORATE_CACERT: "{{ quorate_tls_dir }}/ca.crt"
+  QUORATE_CERT: "{{ quorate_tls_dir }}/client.crt"
+  QUORATE_KEY: "{{ quorate_tls_dir }}/client.key"
+quorate_snapshot_script: [python3, "{{ quorate_staging.path }}/cluster_snapshot.py"]
+quorate_snapshot_options: >-
+  {{ ['--quorate=' ~ quorate_binary] + quorate_key_options
+     + quorate_skip_keyspaces | map('regex_replace', '^', '--skip-keyspace=') | list }}
 
 quorate_tls:
   cert-file: "{{ quorate_tls_dir }}/member.crt"

@@ -1,0 +1,1 @@
+../../../../terraform/shared/cluster_snapshot.py

@@ -1,0 +1,1 @@
+../../../../puppet/quorate/files/needs-restart.sh
