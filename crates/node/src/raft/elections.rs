@@ -39,6 +39,11 @@ fn random_up_to(limit: Duration) -> Duration {
     Duration::from_micros(thread_random_u64() % (limit.as_micros() as u64 + 1))
 }
 
+/// A random delay that keeps two replicas from campaigning together.
+pub(super) fn spread(election: Duration) -> Duration {
+    random_up_to(election * SPREAD_PERCENT / 100)
+}
+
 /// One replica's task.
 pub(super) struct Elections<H: ApplyHooks> {
     pub raft: Raft<Types, StateMachine<H>>,
@@ -57,7 +62,7 @@ impl<H: ApplyHooks> Elections<H> {
                 self.view.liveness.leader_is_overdue.notified().await;
                 let silence = self.view.since_contact().unwrap_or(self.election);
                 let rest = self.election.saturating_sub(silence).min(self.election / TICKS_PER_ELECTION);
-                sleep(rest + random_up_to(self.election * SPREAD_PERCENT / 100)).await;
+                sleep(rest + spread(self.election)).await;
             }
         };
         let mut role = self.view.role.clone();

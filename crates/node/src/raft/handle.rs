@@ -5,6 +5,7 @@
 use super::append_stream::AppendStream;
 use super::catalog_only::Gate;
 use super::codec;
+use super::deferral::defer_to_newer_voters;
 use super::durable_marks::DurableMarks;
 use super::early_commit::{EarlyCommit, EarlyCommitter};
 use super::elections::{ElectionPermits, Elections};
@@ -253,6 +254,21 @@ impl<H: ApplyHooks> RaftGroup<H> {
     /// See [`Elections::run`].
     pub(crate) fn run_elections(&self, replica: u32, permits: ElectionPermits) -> impl Future<Output = ()> + use<H> {
         Elections { raft: self.raft.clone(), view: self.view.clone(), election: self.election }.run(replica, permits)
+    }
+
+    /// Keeps a restarted replica from campaigning, from this call until [`defer_to_newer_voters`] returns.
+    pub(crate) fn defer_elections(&self) -> impl Future<Output = ()> + use<H> {
+        let (raft, view, election) = (self.raft.clone(), self.view.clone(), self.election);
+        // With pulses, only `run_elections` turns elections on.
+        let uses_own_timer = !self.pulses.is_enabled;
+        raft.runtime_config().elect(false);
+        async move {
+            // Raft has published its membership once it answers. An error means that it has stopped.
+            if raft.is_initialized().await.is_ok() {
+                defer_to_newer_voters(&view, election).await;
+                raft.runtime_config().elect(uses_own_timer);
+            }
+        }
     }
 
     /// While this is set, the replica asks for no votes and accepts no transfer of the leadership. It still votes.

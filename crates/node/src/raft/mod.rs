@@ -10,6 +10,7 @@ mod append_check;
 mod append_stream;
 mod catalog_only;
 mod codec;
+mod deferral;
 mod durable_marks;
 mod early_commit;
 mod elections;

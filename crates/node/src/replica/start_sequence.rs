@@ -67,14 +67,15 @@ impl StartSequence {
     pub fn begin(&self, replica: &Arc<Replica>, has_run: bool, founder_rank: Option<u32>) {
         let is_essential = replica.kind().is_essential();
         let needs_check = has_run && !is_essential;
-        replica.spawn("elections", self.clone().run(Arc::downgrade(replica), needs_check, founder_rank));
+        let deferral = OptionFuture::from(has_run.then(|| replica.group.raft.defer_elections()));
+        replica.spawn("elections", self.clone().run(Arc::downgrade(replica), needs_check, deferral, founder_rank));
         if !is_essential {
             let group = Arc::downgrade(&replica.group);
             replica.spawn("failure watch", stop_raft_on_failure(group, replica.keyspace.clone()));
         }
     }
 
-    async fn run(self, replica: Weak<Replica>, needs_check: bool, founder_rank: Option<u32>) {
+    async fn run(self, replica: Weak<Replica>, needs_check: bool, deferral: impl Future, founder_rank: Option<u32>) {
         if needs_check && !self.passes_check(&replica).await {
             return;
         }
@@ -86,6 +87,10 @@ impl StartSequence {
         let raft = group.options.raft.uses_pulses.then(|| group.raft.clone());
         drop(group);
         let elections = OptionFuture::from(raft.map(|raft| raft.run_elections(id, self.elections)));
+        let elections = async {
+            deferral.await;
+            elections.await
+        };
         tokio::join!(elections, Replica::catch_up(replica));
     }
 
