@@ -96,8 +96,8 @@ pub use quorate_proto::mvccpb::KeyValue;
 pub use quorate_proto::quorate_v1::{
     DeletedKeyspace, KeyChange, KeyspaceCreateResponse, KeyspaceDeleteRequest, KeyspaceDeleteResponse,
     KeyspaceRecovery, KeyspaceRestoreResponse, KeyspaceSettings, KeyspaceStatus, KeyspaceUndeleteResponse, ListEntry,
-    MemberDrainResponse, PrefixUsage, RecoverResponse, ReplicaStatus, TimelineSide, TrashEntry, TrashListResponse,
-    TrashPurgeResponse,
+    MemberDrainResponse, PrefixUsage, RecoverRequest, RecoverResponse, ReplicaStatus, TimelineSide, TrashEntry,
+    TrashListResponse, TrashPurgeResponse,
 };
 pub use quorate_proto::v3electionpb::LeaderResponse;
 pub use recovery::RecoveryPlan;

@@ -101,8 +101,8 @@ pub use released::names::Answer;
 pub use released::snapshot::SNAPSHOT_MAGIC;
 pub use replica::Work;
 pub use snapshot::restore::{
-    Defragmented, Restore, Restored, claim, data_dir_id, defragment, defragment_with, import_etcd, import_etcd_with,
-    restore, restore_with, snapshot_hash, snapshot_hash_with,
+    Defragmented, Restore, RestorePurpose, Restored, claim, data_dir_id, defragment, defragment_with, import_etcd,
+    import_etcd_with, restore, restore_as, restore_with, snapshot_hash, snapshot_hash_with,
 };
 pub use snapshot::{
     EtcdRestoreLog, HashedSnapshot, ReplicaSnapshot, SNAPSHOT_CONTEXT, SnapshotReader, SnapshotStatus, etcd_members,

@@ -200,6 +200,20 @@ pub struct History {
     /// The latest terms that were applied, oldest first.
     #[prost(message, repeated, tag = "3")]
     pub terms: ::prost::alloc::vec::Vec<TermMark>,
+    /// The latest run of Standing.writes that no client made: lease expiry and revision bumps.
+    #[prost(message, optional, tag = "4")]
+    pub automatic_writes: ::core::option::Option<WriteRange>,
+    /// The peer URLs of the latest members that an operator removed, unless a member has them again.
+    #[prost(string, repeated, tag = "5")]
+    pub retired_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// Values of Standing.writes.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WriteRange {
+    #[prost(uint64, tag = "1")]
+    pub before: u64,
+    #[prost(uint64, tag = "2")]
+    pub after: u64,
 }
 /// The beginning of a timeline.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -235,6 +249,12 @@ pub struct Fork {
     /// After `quorate recover --from`, the timeline of the archive whose data replaced the parent's.
     #[prost(string, tag = "12")]
     pub restored_timeline: ::prost::alloc::string::String,
+    /// Whether the operator of a restore chose between RESTORED and COPIED.
+    #[prost(bool, tag = "13")]
+    pub is_declared: bool,
+    /// Otherwise, the peer URLs that the new members share with `parent_members`.
+    #[prost(string, repeated, tag = "14")]
+    pub shared_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MemberAddress {
@@ -278,6 +298,9 @@ pub struct Stamp {
     /// The leader's, without its terms. A replica adopts what it does not know.
     #[prost(message, optional, tag = "2")]
     pub history: ::core::option::Option<History>,
+    /// Additions to History.retired_urls.
+    #[prost(string, repeated, tag = "3")]
+    pub retired_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// What one replica has.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -313,9 +336,9 @@ pub struct Standing {
 pub enum ForkCause {
     Recovered = 0,
     Forced = 1,
-    /// Restored at one or more of the parent's addresses, so it takes the parent's place.
+    /// Restored to take the parent's place.
     Restored = 2,
-    /// Restored at other addresses, as for a drill.
+    /// Restored to run beside the parent, as for a drill.
     Copied = 3,
 }
 impl ForkCause {
@@ -342,7 +365,7 @@ impl ForkCause {
         }
     }
 }
-/// What a replica does for clients. Of two rivals, only a more active one may serve.
+/// What a replica does for clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum Activity {
@@ -1161,6 +1184,9 @@ pub struct ReplicaView {
     /// The leader that it hears from, or 0.
     #[prost(uint64, tag = "8")]
     pub leader_id: u64,
+    /// The oldest readable revision.
+    #[prost(int64, tag = "9")]
+    pub compacted: i64,
 }
 /// Takes the default keyspace's replica out of its group until the new timeline has begun.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1204,6 +1230,9 @@ pub struct ForkOrder {
 pub struct SurvivorChoices {
     #[prost(message, repeated, tag = "1")]
     pub choices: ::prost::alloc::vec::Vec<SurvivorChoice>,
+    /// Replicas that have lost a split brain, and that their keyspaces replace without a recovery.
+    #[prost(uint32, repeated, tag = "2")]
+    pub dismissed_replica_ids: ::prost::alloc::vec::Vec<u32>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SurvivorChoice {

@@ -4330,6 +4330,10 @@ pub struct RecoverRequest {
     /// that backup.
     #[prost(string, tag = "4")]
     pub from_url: ::prost::alloc::string::String,
+    /// Says that no client of the sides that go to the trash will connect to the kept one. Its history then need not be
+    /// compacted.
+    #[prost(bool, tag = "5")]
+    pub keep_history: bool,
     /// The keyspaces that the caller has seen serving on other members. They have an obstacle if they seem to have lost
     /// their quorum, because a recovery would cause a split brain.
     #[prost(string, repeated, tag = "10")]
@@ -4381,6 +4385,9 @@ pub struct KeyspaceRecovery {
     /// Whether the source is the continuous backup. A dry run does not know `keys` then.
     #[prost(bool, tag = "9")]
     pub is_from_backup: bool,
+    /// Whether it ends a split brain without skipping revisions, so that its watchers continue.
+    #[prost(bool, tag = "10")]
+    pub keeps_history: bool,
 }
 /// One side of a split brain.
 #[non_exhaustive]

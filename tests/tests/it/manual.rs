@@ -20,6 +20,8 @@ const RUN_ELSEWHERE: &[&str] = &[
     "disaster-without-keys",
     "recover",
     "recover-keyspace",
+    "restore-drill",
+    "restore-drill-check",
     "regions-three",
     "regions-three-keyspace",
     "regions-two",

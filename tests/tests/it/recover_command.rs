@@ -117,6 +117,29 @@ fn the_side_that_serves_reports_a_rival_that_it_has_removed() {
     home.wait_for(&format!("{SECOND} check health"), &["CRITICAL", "has a split brain"]);
 }
 
+#[test]
+fn a_restore_on_the_machine_of_a_removed_member_does_not_stop_the_cluster() {
+    const THIRD: &str = "quorate --endpoints 127.0.0.3:2379";
+    let Some(mut home) = Home::new() else { return };
+    start_plain(&mut home, "1 2 3");
+    home.wait_for(&format!("{ALL} status --wait 1m"), &["3 of 3 voters up"]);
+    home.run(&format!("{FIRST} put k old; {FIRST} snapshot save old.db"));
+    kill(&home, "3");
+    let id = home.run(&format!("{FIRST} member list | grep 127.0.0.3: | cut -d, -f1"));
+    home.wait_for(&format!("{FIRST} member remove {}", id.trim()), &["removed"]);
+    let restore = "quorate snapshot restore old.db --name n3 --initial-cluster n3=http://127.0.0.3:2380 \
+         --initial-advertise-peer-urls http://127.0.0.3:2380";
+    assert!(home.run(&format!("{restore} --data-dir declared --as copy")).contains("It is a copy"));
+    assert!(home.run(&format!("{restore} --data-dir drill")).contains("It replaces the original"));
+
+    home.wait_for(&format!("{FIRST} put k production"), &["OK"]);
+    start_with(&mut home, "3", "--data-dir drill");
+    home.wait_for(&format!("{THIRD} put k drill"), &["OK"]);
+    // The command makes the member ask at every address that it knows.
+    home.wait_for(&format!("{FIRST} recover --dry-run"), &["nothing to recover"]);
+    home.wait_for(&format!("{FIRST} get k"), &["production"]);
+}
+
 mod slow {
     use super::*;
 

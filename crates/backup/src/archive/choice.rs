@@ -8,7 +8,8 @@ use crate::catalog::{Catalog, Span};
 use crate::format::Cause;
 use quorate_core::Revision;
 
-pub(super) const ONLY_RETIRED: &str = "is only in a retired timeline; choose that one with --timeline";
+pub(super) const ONLY_RETIRED: &str =
+    "is only in a retired timeline or in that of a copy; choose that one with --timeline";
 
 /// The origin, windows and problems of each timeline, as indented lines that each start with a newline.
 pub(super) fn describe_timelines(catalogs: &[Catalog]) -> String {
@@ -22,9 +23,13 @@ pub(super) fn describe_timelines(catalogs: &[Catalog]) -> String {
     text
 }
 
-/// A retired timeline is restored only if it is the only one, as when the caller has named it.
+/// A retired timeline is restored only if it is the only one, as when the caller has named it. One that a declared copy
+/// wrote is restored only if no other cluster has a timeline here.
 pub(super) fn is_eligible(catalogs: &[Catalog], catalog: &Catalog) -> bool {
-    !catalog.is_retired || catalogs.len() == 1
+    let began_as_copy = |catalog: &Catalog| catalog.origin.is_some_and(|origin| origin.cause == Cause::Copied);
+    let is_of_copy = |catalog| with_predecessors(catalogs, catalog).any(began_as_copy);
+    let is_set_aside = catalog.is_retired || (is_of_copy(catalog) && !catalogs.iter().all(is_of_copy));
+    !is_set_aside || catalogs.len() == 1
 }
 
 /// Chooses the timeline to restore. Fails if several could be meant, or if the latest write is wanted and cannot be
@@ -36,8 +41,9 @@ pub(super) fn choose(catalogs: &[Catalog], target: Target) -> Result<(&Catalog, 
     let newest =
         candidates.iter().filter(|(catalog, _)| !has_successor(catalog)).max_by_key(|(_, span)| span.end_time_ms);
     let Some((catalog, span)) = newest.cloned() else {
-        let is_retired = catalogs.iter().any(|catalog| catalog.is_retired && span_with(catalog, target).is_some());
-        return Err(if is_retired { ONLY_RETIRED } else { "is outside the restorable window" });
+        let is_set_aside =
+            catalogs.iter().any(|catalog| !is_eligible(catalogs, catalog) && span_with(catalog, target).is_some());
+        return Err(if is_set_aside { ONLY_RETIRED } else { "is outside the restorable window" });
     };
     if eligible().any(|other| other.home != catalog.home && is_rival(catalogs, (catalog, &span), other, target)) {
         return Err("could be in more than one timeline; choose one with --timeline");
@@ -153,7 +159,7 @@ mod tests {
         };
         let second = Catalog {
             home: Home::Own(TimelineId::new(ClusterId::new(1), 2, None)),
-            members: [if matches!(cause, Cause::Created | Cause::Restored) { 8 } else { 7 }].into(),
+            members: [if matches!(cause, Cause::Created | Cause::Restored | Cause::Copied) { 8 } else { 7 }].into(),
             origin: Some(origin),
             ..catalog(objects)
         };
@@ -168,6 +174,15 @@ mod tests {
             catalogs[1].forks.extend(forks);
             assert_eq!(choose(&catalogs, Target::Latest).is_ok(), is_chosen);
         }
+    }
+
+    #[test]
+    fn a_declared_copy_is_restored_only_on_request() {
+        let catalogs = pair(Cause::Copied, 0, "b6 !5-9");
+        let end = |catalogs, target| choose(catalogs, target).map(|(_, span)| span.end_index);
+        assert_eq!(end(&catalogs, Target::Latest), Ok(5));
+        assert_eq!(end(&catalogs, Target::Time(system_time(8))), Err(ONLY_RETIRED));
+        assert_eq!(end(&catalogs[1..], Target::Latest), Ok(9));
     }
 
     #[test]

@@ -11,7 +11,7 @@ use quorate_core::Revision;
 use quorate_crypto::Keyring;
 use quorate_node::archive::{BaseInstall, ClusterReplay, decode_settings, keyspaces_in_base};
 use quorate_node::env::Env;
-use quorate_node::{Config, Restored};
+use quorate_node::{Config, RestorePurpose, Restored};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
@@ -22,6 +22,8 @@ use std::sync::Arc;
 pub struct RestoredCluster {
     /// The new member and its default keyspace.
     pub member: Restored,
+    /// As [declared](Plan::declare), or else as the members' addresses show.
+    pub purpose: RestorePurpose,
     /// The revision that the default keyspace reached, before the bump.
     pub replayed_revision: Revision,
     /// Every named keyspace that the timeline knows, by name.
@@ -67,6 +69,11 @@ impl Plan {
         Ok(())
     }
 
+    /// Says what the restored cluster is to the original, whatever its members' addresses are.
+    pub fn declare(&mut self, purpose: RestorePurpose) {
+        self.declared = Some(purpose);
+    }
+
     /// As [`Plan::restore`], and says what became of each named keyspace. With [`Target::Revision`], which is a
     /// revision of the default keyspace, they return to the last moment at which it had that revision.
     ///
@@ -86,13 +93,14 @@ impl Plan {
             names_in_base = keyspaces_in_base(header)?;
             BaseInstall::new(config, keyring, env.clone(), header)
         };
-        let Replayed { replay: default, stopped_ms, mut damaged_bases } =
+        let Replayed { replay: mut default, stopped_ms, mut damaged_bases } =
             self.replayer.run(begin, keyring, &mut |bytes| progress(bytes, done)).await?;
         let target = match self.replayer.target() {
             Target::Revision(_) => stopped_ms.map_or(self.end, |at| Target::Time(system_time(at.saturating_sub(1)))),
             target @ (Target::Latest | Target::Time(_)) => target,
         };
         let replayed_revision = default.revision();
+        let purpose = default.set_purpose(self.declared)?;
         let mut cluster = ClusterReplay::new(default, revision_bump)?;
         let (replays, mut keyspaces) = self.plan_keyspaces(target, keyring).await?;
         let total = done + replays.iter().map(|replay| replay.replayer.bytes()).sum::<u64>();
@@ -115,6 +123,7 @@ impl Plan {
         let problems = self.keyspaces.iter().flat_map(|keyspaces| keyspaces.problems.clone()).collect();
         Ok(RestoredCluster {
             replayed_revision,
+            purpose,
             member: cluster.finish(&self.timeline()).await?,
             keyspaces,
             problems,

@@ -13,7 +13,7 @@ use crate::times;
 use quorate_core::Revision;
 use quorate_crypto::Keyring;
 use quorate_node::env::Env;
-use quorate_node::{Config, Restored};
+use quorate_node::{Config, RestorePurpose, Restored};
 use std::sync::Arc;
 
 /// The objects that restore one point. Get one from [`Archive::plan`](super::Archive::plan).
@@ -25,6 +25,7 @@ pub struct Plan {
     /// Those of the same cluster's earlier timelines, newest first.
     pub(super) earlier: Vec<Arc<Keyspaces>>,
     pub(super) skipped: Vec<String>,
+    pub(super) declared: Option<RestorePurpose>,
     /// The end of the chosen window.
     pub(super) end: Target,
     ends_early: Option<Point>,
@@ -71,6 +72,7 @@ impl Plan {
             keyspaces: None,
             earlier: Vec::new(),
             skipped: Vec::new(),
+            declared: None,
             end: Target::Latest,
             ends_early,
         }

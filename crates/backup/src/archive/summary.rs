@@ -56,6 +56,7 @@ impl fmt::Display for TimelineOrigin {
         let cause = match self.cause {
             Cause::Created => "with a new cluster",
             Cause::Restored => "with a restored cluster",
+            Cause::Copied => "with a copy of another cluster",
             Cause::Enabled => "with a cluster that already had data",
             Cause::Recovered => "after a recovery",
             Cause::Diverged => "after machines were copied or reverted",

@@ -23,6 +23,7 @@ pub(super) fn first_cause(context: &Context) -> Result<Cause> {
     Ok(match context.source.ancestry()?.beginning {
         Beginning::Created => Cause::Created,
         Beginning::Restored => Cause::Restored,
+        Beginning::Copied => Cause::Copied,
         // A restored keyspace's log does not reach back to the empty state.
         _ if context.source.first_index() == 0 => Cause::Created,
         _ => Cause::Enabled,

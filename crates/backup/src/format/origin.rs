@@ -13,6 +13,8 @@ pub(crate) enum Cause {
     Created,
     /// The first backup of a cluster that started from a backup or a snapshot.
     Restored,
+    /// The same, if the operator declared that cluster a copy.
+    Copied,
     /// The first backup of a cluster that does not know how it started.
     Enabled,
     /// The cluster was recovered from a lost quorum.
@@ -24,13 +26,14 @@ pub(crate) enum Cause {
 }
 
 impl Cause {
-    const ALL: [Self; 6] =
-        [Self::Created, Self::Restored, Self::Enabled, Self::Recovered, Self::Diverged, Self::Repaired];
+    const ALL: [Self; 7] =
+        [Self::Created, Self::Restored, Self::Copied, Self::Enabled, Self::Recovered, Self::Diverged, Self::Repaired];
 
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Created => "created",
             Self::Restored => "restored",
+            Self::Copied => "copied",
             Self::Enabled => "enabled",
             Self::Recovered => "recovered",
             Self::Diverged => "diverged",

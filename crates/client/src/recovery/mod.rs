@@ -95,9 +95,17 @@ impl Client {
     /// As [`Client::plan_recovery`].
     pub async fn plan_recovery_from(&self, backup_url: &str, keep: &[String]) -> Result<RecoveryPlan, Error> {
         let mut request = RecoverRequest::default();
-        request.dry_run = true;
         request.keep = keep.to_vec();
         backup_url.clone_into(&mut request.from_url);
+        self.plan_recovery_with(request).await
+    }
+
+    /// As [`Client::plan_recovery`], with all options of the request. It is a dry run in any case.
+    ///
+    /// # Errors
+    /// As [`Client::plan_recovery`].
+    pub async fn plan_recovery_with(&self, mut request: RecoverRequest) -> Result<RecoveryPlan, Error> {
+        request.dry_run = true;
         let is_compared = self.endpoints().len() > 1;
         let answers = self.ask_each(|endpoint, header| self.plan_at(endpoint, header, &request, is_compared)).await;
         let mut plans = Vec::new();

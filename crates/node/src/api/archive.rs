@@ -113,6 +113,8 @@ pub enum Beginning {
     Created,
     /// From a backup or a snapshot.
     Restored,
+    /// The same, and the operator declared it a [copy](crate::RestorePurpose::Copy).
+    Copied,
 }
 
 /// A committed log entry.
@@ -328,8 +330,11 @@ impl ArchiveSource {
     /// [`Error::Fatal`] if it cannot be decoded.
     pub fn ancestry(&self) -> Result<Ancestry, Error> {
         let history = history::read(&self.group().state.store.membership()).map_err(Error::fatal)?;
-        let is_restore = |fork: &Fork| matches!(fork.cause(), ForkCause::Restored | ForkCause::Copied);
-        let beginning = if history.forks.iter().any(is_restore) {
+        let is_restore = |fork: &&Fork| matches!(fork.cause(), ForkCause::Restored | ForkCause::Copied);
+        let restore = history.forks.iter().rfind(is_restore);
+        let beginning = if restore.is_some_and(|fork| fork.is_declared && fork.cause() == ForkCause::Copied) {
+            Beginning::Copied
+        } else if restore.is_some() {
             Beginning::Restored
         } else if history.root != 0 {
             Beginning::Created

@@ -11,11 +11,11 @@ use crate::common::error::Error;
 use crate::common::settings::Settings;
 use crate::env::in_real_time;
 use crate::keyspace::Group;
-use crate::raft::{MemberNode, ProposeError, RaftMember};
+use crate::raft::{MemberNode, ProposeError, RaftMember, stamp_body};
 use pb::member_change::Change;
 use quorate_core::{Command, MemberAttributes, MemberId};
 use quorate_endpoint::Backoff;
-use quorate_proto::fleet_v1::Replica;
+use quorate_proto::fleet_v1::{Replica, Stamp};
 use quorate_proto::peer as pb;
 use quorate_proto::quorum::{Loss, Vote, Votes};
 use quorate_storage::Store;
@@ -249,9 +249,21 @@ async fn remove(group: &Group, config: &Config, id: MemberId) -> Result<Option<u
         return Err(Error::NotLeader);
     }
     let Some(index) = remove_from_raft(group, &member).await? else { return Ok(None) };
+    record_retirement(group, member).await;
     // From now on the id is never reused, and any peer that the member contacts reports the removal to it.
     group.write(Command::MemberForget { member: id }).await?;
     Ok(Some(index))
+}
+
+/// Records that an operator has no more use for the member's machine, so that a restore there counts as a drill.
+///
+/// During a split brain the machine may hold a rival, which must not begin to serve because of this.
+async fn record_retirement(group: &Group, member: RaftMember) {
+    if group.raft.lineage.split_brain().is_none() {
+        let stamp = Stamp { retired_urls: member.node.peer_urls, ..Stamp::default() };
+        // If this fails, such a restore counts as a replacement, which is the safer mistake.
+        group.raft.propose(stamp_body(&stamp), group.role().term, drop).await;
+    }
 }
 
 /// A named keyspace that would have no quorum without this member. Leader only.

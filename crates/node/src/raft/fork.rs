@@ -141,6 +141,7 @@ impl NewTimeline {
             tracing::warn!(revision = revision.get(), "bumped the revision; all earlier revisions are compacted");
         }
         fork.start_revision = store.revision().get();
+        history::record_automatic_writes(&mut history, fork.parent_writes, writes(store.revision(), &store.auth()));
         tracing::warn!(timeline = format!("{:x}", fork.id), revision = fork.start_revision, "beginning a new timeline");
         history::push_fork(&mut history, fork);
         let membership = history::attach(&membership, history).map_err(Error::fatal)?;

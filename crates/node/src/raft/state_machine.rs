@@ -19,7 +19,7 @@ use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{OptionalSend, Snapshot};
 use quorate_core::codec::{Entry as Commands, decode_entry};
 use quorate_core::{
-    Command, Delta, KeyRange, MemberId, Op, Rejection, Reply, Request, Revision, SystemChange, Txn, View,
+    Caller, Command, Delta, KeyRange, MemberId, Op, Rejection, Reply, Request, Revision, SystemChange, Txn, View,
 };
 use quorate_proto::fleet_v1::{Stamp, TermMark};
 use quorate_storage::{Applied, Installer, SharedRecords, SnapshotMeta as StoredSnapshotMeta, StorageError, Store};
@@ -198,7 +198,9 @@ impl<H: ApplyHooks> StateMachine<H> {
             }
             EntryPayload::Membership(membership) => {
                 let stored = StoredMembership::new(Some(entry.log_id), membership.clone());
-                let history = history::read(&self.store.membership())?;
+                let mut history = history::read(&self.store.membership())?;
+                let urls: Vec<_> = membership.nodes().flat_map(|(_, node)| &node.peer_urls).collect();
+                history::record_members(&mut history, &urls);
                 let stored = history::attach(&codec::encode_membership(&stored), history)?;
                 let mut writer = self.store.writer();
                 writer.set_membership(stored.into(), applied);
@@ -237,6 +239,7 @@ impl<H: ApplyHooks> StateMachine<H> {
         let mut records: Vec<SharedRecords> = Vec::new();
         let mut system: Vec<SystemChange> = Vec::new();
         let mut batches = Vec::with_capacity(entry.batches.len());
+        let is_expiry = entry.batches.iter().flat_map(|batch| &batch.requests).all(expires_a_lease);
         let mut writer = self.store.writer();
         let revision_before = writer.revision();
         let replies = ReplyBuilder::new(&self.store);
@@ -283,6 +286,13 @@ impl<H: ApplyHooks> StateMachine<H> {
             }
         }
         writer.record_time(revision_before, entry.time_ms);
+        if is_expiry && writer.revision() > revision_before {
+            let [before, after] = [revision_before, writer.revision()].map(|revision| writes(revision, &writer.auth()));
+            let membership = self.store.membership();
+            let mut history = history::read(&membership)?;
+            history::record_automatic_writes(&mut history, before, after);
+            writer.set_membership(history::attach(&membership, history)?.into(), applied);
+        }
         writer.publish();
         let revision = writer.revision();
         drop(writer);
@@ -345,6 +355,11 @@ pub(super) fn copy_records(
         }
         items.iter().try_for_each(|item| installer.push_encoded(item))?;
     }
+}
+
+/// Whether the leader, and not a client, has asked to end a lease.
+fn expires_a_lease(request: &Request) -> bool {
+    matches!(request, Request { caller: Caller::System, command: Command::LeaseRevoke { .. } })
 }
 
 /// Whether the command may read or change an unbounded number of keys.

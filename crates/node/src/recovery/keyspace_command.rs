@@ -76,7 +76,8 @@ async fn choose_and_record(
         return Ok((0, description));
     }
     let choice = survivor_choice(&surveyed, survivor.id, last_log, revision_bump);
-    Ok((record_survivors(fleet, &[choice]).await?, description))
+    let survivors = pb::SurvivorChoices { choices: vec![choice], ..Default::default() };
+    Ok((record_survivors(fleet, &survivors).await?, description))
 }
 
 fn describe(record: &KeyspaceRecord, survivor: &Replica, survey: &Survey) -> KeyspaceRecoverResponse {

@@ -5,9 +5,9 @@ use crate::common::error::Error;
 use crate::fleet::recovered::disqualification;
 use crate::peer::error::ProtocolError;
 use crate::raft::{RaftMember, members_of};
-use crate::timeline::course::{Family, Seen};
+use crate::timeline::course::{Family, Seen, Usage};
 use crate::timeline::history;
-use crate::timeline::relation::{Relation, is_empty, relation};
+use crate::timeline::relation::{Relation, has_client_writes, is_empty, relation};
 use bytes::Bytes;
 use quorate_proto::fleet_v1::{
     Activity, KeyspaceRecord, MemberAddress, MemberReport, MemberView, ReplicaView, Standing,
@@ -190,6 +190,12 @@ impl Picture {
                 kin.family.make_rivals(own, later);
             }
         }
+        for (own, other) in kin.pairs() {
+            if !matches!(kin.family.relation(own, other), Relation::Same | Relation::Unrelated) {
+                let rivals: Vec<_> = kin.family.side(other, own).map(|rival| &self.views[rival]).collect();
+                kin.family.add_tenant(own, other, busiest_tenant(&self.views[own], &rivals));
+            }
+        }
         kin
     }
 
@@ -217,6 +223,22 @@ impl Picture {
         }
         kin
     }
+}
+
+/// The usage of the busiest named keyspace that `own` does not share with the members of a rival side.
+fn busiest_tenant(own: &View, rivals: &[&View]) -> Usage {
+    let usage = |replica: &ReplicaView| {
+        let standing = replica.standing.as_ref()?;
+        let Some(theirs) = rivals.iter().find_map(|rival| rival.named.get(&replica.keyspace)?.standing.as_ref()) else {
+            let goes_on_without = |rival: &&View| {
+                rival.has_answered && (rival.catalog.get(replica.keyspace_id).is_none() || rival.has_given_up(replica))
+            };
+            return rivals.iter().any(goes_on_without).then(|| Usage::new(replica.activity(), true));
+        };
+        let is_shared = relation(standing, theirs) == Relation::Same;
+        (!is_shared).then(|| Usage::new(replica.activity(), has_client_writes(standing, theirs)))
+    };
+    own.named.values().filter(|replica| !own.has_given_up(replica)).filter_map(usage).max().unwrap_or_default()
 }
 
 /// Whether `later` is a forced timeline that nobody has used, and that would expel `own` from a cluster that serves.

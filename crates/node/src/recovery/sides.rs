@@ -18,10 +18,25 @@ impl Kin<'_> {
         self.family.replicas[replica].standing
     }
 
-    fn is_serving(&self, side: &Side) -> bool {
+    pub fn is_serving(&self, side: &Side) -> bool {
         side.iter()
             .map(|replica| self.holders[*replica])
             .any(|(view, replica)| view.has_answered && replica.leader_id != 0)
+    }
+
+    /// The replicas on other timelines than that of `side`.
+    pub fn rivals_of(&self, side: &Side) -> impl Iterator<Item = usize> {
+        let differs =
+            |other: &usize| !matches!(self.family.relation(side[0], *other), Relation::Same | Relation::Unrelated);
+        (0..self.holders.len()).filter(differs)
+    }
+
+    /// Whether `side` already answers every watcher of its rivals with a compaction, as it does after a recovery.
+    pub fn has_compacted_past_rivals(&self, side: &Side) -> bool {
+        let compacted = self.holders[side[0]].1.compacted;
+        // A watcher resumes at the revision after its last, and a rival with a leader may have gone on.
+        self.rivals_of(side)
+            .all(|rival| self.standing(rival).revision + 1 < compacted && self.holders[rival].1.leader_id == 0)
     }
 
     /// The timelines among which an operator would have to choose. One that is about to follow another is left out.
@@ -125,14 +140,24 @@ fn name_of(id: u64, standing: &Standing, replica: &ReplicaView) -> String {
     format!("{:x}", if id == 0 { standing.cluster_id ^ u64::from(replica.keyspace_id) } else { id })
 }
 
-/// Whether `name` is the side from which the replica's timeline began, as after a `--keep` of that name.
+/// Whether `name` is the side from which the replica's timeline began, as after a `--keep` of that name. A named keyspace
+/// that has kept its history is still on that side.
 pub(super) fn was_kept(name: &str, replica: &ReplicaView) -> bool {
     let Some(standing) = &replica.standing else { return false };
     let history = history::of(standing);
-    let Some(fork) = history.forks.last() else { return false };
-    let parents = if fork.parent == 0 { vec![history.root, 0] } else { vec![fork.parent] };
+    let mut kept = match history.forks.last() {
+        Some(fork) if fork.parent == 0 => vec![history.root, 0],
+        Some(fork) => vec![fork.parent],
+        None => Vec::new(),
+    };
+    if KeyspaceKind::of_id(replica.keyspace_id).is_in_catalog() {
+        kept.push(timeline_id(history));
+    }
+    if kept.is_empty() {
+        return false;
+    }
     let nonces = history.terms.iter().map(|mark| mark.nonce).filter(|nonce| *nonce != history.root);
-    nonces.chain(parents).any(|id| name.trim().eq_ignore_ascii_case(&name_of(id, standing, replica)))
+    nonces.chain(kept).any(|id| name.trim().eq_ignore_ascii_case(&name_of(id, standing, replica)))
 }
 
 /// Sides that diverged without a fork are named after the nonce of the first leader that only they had.

@@ -4,7 +4,7 @@
 //! the store stays at the log position and the membership with which the new cluster starts.
 
 use super::SnapshotReader;
-use super::restore::{self, NewStore, Restored};
+use super::restore::{self, NewStore, Original, RestorePurpose, Restored};
 use crate::common::config::Config;
 use crate::common::error::Error;
 use crate::data_dir::identity::{self, configured_members, local_member};
@@ -12,7 +12,7 @@ use crate::env::Env;
 use crate::snapshot::error::SnapshotError;
 use bytes::Bytes;
 use quorate_core::codec::decode_entry;
-use quorate_core::{ClusterId, Delta, MemberId, Record, Request, Revision, SystemChange, View};
+use quorate_core::{ClusterId, Command, Delta, MemberId, Record, Request, Revision, SystemChange, View};
 use quorate_crypto::Keyring;
 use quorate_storage::{CatalogRows, Exporter, Installer, NewCluster, Progress, SnapshotMeta, Store};
 use sha2::{Digest, Sha256};
@@ -43,8 +43,7 @@ pub struct Replay {
     target: NewStore,
     members_id: ClusterId,
     member: MemberId,
-    /// The membership and history of the base.
-    parent: Bytes,
+    original: Original,
 }
 
 impl BaseInstall {
@@ -63,7 +62,7 @@ impl BaseInstall {
         let target = restore::create_store(&config, env.as_ref(), keyring)?;
         let installer = target.store.begin_install()?;
         Ok(Self {
-            replay: Replay { config, env, target, members_id, member, parent: Bytes::new() },
+            replay: Replay { config, env, target, members_id, member, original: Original::default() },
             installer,
             meta,
             cluster,
@@ -95,7 +94,7 @@ impl BaseInstall {
     /// [`Error::Fatal`]: records are missing, or the disk fails.
     pub fn finish(self) -> Result<Replay, Error> {
         self.installer.finish_as_new(&self.meta, self.cluster)?;
-        Ok(Replay { parent: self.meta.membership, ..self.replay })
+        Ok(Replay { original: Original::new(self.meta.membership), ..self.replay })
     }
 }
 
@@ -128,6 +127,9 @@ impl Replay {
             if has_written && writer.revision() >= revision_max {
                 is_complete = false;
                 break;
+            }
+            if let Command::MemberForget { member } = command {
+                self.original.removed.insert(*member);
             }
             // These describe the old cluster's members.
             delta
@@ -179,6 +181,16 @@ impl Replay {
         SnapshotReader::new(self.target.store.export(), &|| false)
     }
 
+    /// Sets the purpose of the restore, and returns it. Unless it is `declared`, it follows from the members at the
+    /// point that the replay has reached.
+    ///
+    /// # Errors
+    /// [`Error::Fatal`] if the base's membership is invalid.
+    pub fn set_purpose(&mut self, declared: Option<RestorePurpose>) -> Result<RestorePurpose, Error> {
+        self.original.declared = declared;
+        self.original.purpose(&self.target.store)
+    }
+
     /// Makes the directory a member of the new cluster. The cluster id is derived from `origin`, which names the
     /// history that was replayed, and from the point reached. For `revision_bump`, see [`Restore`](crate::Restore).
     ///
@@ -216,7 +228,7 @@ impl Replay {
             target,
             members_id: self.members_id,
             member: self.member,
-            parent: Bytes::new(),
+            original: Original::default(),
         };
         Ok(BaseInstall { replay, installer, meta, cluster })
     }
@@ -228,7 +240,7 @@ impl Replay {
 
     /// The membership and history of the base.
     pub(crate) fn parent(&self) -> &[u8] {
-        &self.parent
+        &self.original.membership
     }
 
     pub(crate) fn has_version(&self) -> bool {
@@ -273,7 +285,7 @@ impl Replay {
         let revision = self.revision();
         let content = self.complete(origin, revision_bump)?;
         let cluster_id = identity::restored_cluster_id(self.members_id, &content, revision_bump);
-        restore::record_restore(&self.target.store, &self.parent, revision, cluster_id)?;
+        self.original.record_restore(&self.target.store, revision, cluster_id)?;
         restore::finish(&self.config, &self.env, &self.target, cluster_id, self.member, replicas).await
     }
 }
@@ -301,5 +313,34 @@ impl BaseComparison {
     /// Whether the header and all records so far are the same on both sides.
     pub fn is_equal(&self) -> bool {
         self.is_equal
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::env::OsEnv;
+    use crate::raft::{self, MemberNode};
+    use quorate_core::Caller;
+    use quorate_core::codec::{BatchEncoder, encode_entry};
+
+    #[test]
+    fn the_purpose_follows_from_the_members_at_the_restored_point_unless_it_is_declared() {
+        let dir = tempfile::tempdir().unwrap();
+        let config = Config { data_dir: dir.path().to_owned(), ..Config::default() };
+        let member = MemberId::new(3);
+        let node = MemberNode { peer_urls: config.initial_advertise_peer_urls.clone(), ..MemberNode::default() };
+        let mut base = SnapshotMeta::foreign(Revision::INITIAL, Revision::ZERO, false, 0, &[]);
+        base.membership = raft::first_membership([(member, node)].into(), restore::RESTORED_LOG_ID).unwrap();
+        let mut replay =
+            BaseInstall::new(&config, None, Arc::new(OsEnv::new()), &base.encode()).unwrap().finish().unwrap();
+        assert_eq!(replay.set_purpose(None), Ok(RestorePurpose::Replacement));
+        assert_eq!(replay.set_purpose(Some(RestorePurpose::Copy)), Ok(RestorePurpose::Copy));
+
+        let mut batch = BatchEncoder::new(MemberId::new(1), 1);
+        batch.push(&Caller::System, &Command::MemberForget { member });
+        replay.apply(encode_entry(0, &[batch.finish()]), Revision::INITIAL).unwrap();
+        assert_eq!(replay.set_purpose(None), Ok(RestorePurpose::Copy));
+        assert_eq!(replay.set_purpose(Some(RestorePurpose::Replacement)), Ok(RestorePurpose::Replacement));
     }
 }

@@ -21,11 +21,11 @@ use crate::timeline::history;
 use bytes::Bytes;
 use quorate_core::{AlarmKind, ClusterId, Delta, MemberId, Revision, SystemChange, Term};
 use quorate_crypto::Keyring;
-use quorate_proto::fleet_v1::{Fork, ForkCause};
+use quorate_proto::fleet_v1::{Fork, ForkCause, MemberAddress};
 use quorate_storage::{HashKv, Installer, NewCluster, SnapshotMeta, Store};
 use quorate_wal::{Wal, WalError};
 use sha2::{Digest, Sha256};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -48,6 +48,19 @@ pub struct Restore {
     pub revision_bump: u64,
     /// The new member's name, directories, engine and initial cluster.
     pub config: Config,
+}
+
+/// What a restored cluster is to the original, from whose backup it comes.
+///
+/// Unless the caller declares it, a restore is a replacement if a new member has the peer URL of one of the original's
+/// members at the restored point.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum RestorePurpose {
+    /// It takes the original's place. If members of both meet, they report a split brain, and at most one side serves.
+    Replacement,
+    /// It runs beside the original, as for a drill. Neither ever stops the other.
+    Copy,
 }
 
 /// The result of a restore.
@@ -98,8 +111,22 @@ pub async fn restore_with(
     restore: &Restore,
     keyring: Option<&Keyring>,
     env: &Arc<dyn Env>,
-    mut progress: impl FnMut(u64, u64) + Send,
+    progress: impl FnMut(u64, u64) + Send,
 ) -> Result<Restored, Error> {
+    Ok(restore_as(restore, None, keyring, env, progress).await?.0)
+}
+
+/// Like [`restore_with`], and also returns the purpose, which it infers unless it is `declared`.
+///
+/// # Errors
+/// As [`restore_with`].
+pub async fn restore_as(
+    restore: &Restore,
+    declared: Option<RestorePurpose>,
+    keyring: Option<&Keyring>,
+    env: &Arc<dyn Env>,
+    mut progress: impl FnMut(u64, u64) + Send,
+) -> Result<(Restored, RestorePurpose), Error> {
     let config = &restore.config;
     let members = configured_members(config)?;
     let me = local_member(config, &members)?;
@@ -112,8 +139,9 @@ pub async fn restore_with(
     let new = new_cluster(members.into_iter().map(|(id, (_, urls))| (id, urls)), restore.revision_bump)?;
     installer.finish_as_new(&meta, new)?;
     let cluster_id = identity::restored_cluster_id(members_id, &sha256, restore.revision_bump);
-    record_restore(&target.store, &meta.membership, meta.revision, cluster_id)?;
-    finish(config, env, &target, cluster_id, me, &[]).await
+    let original = Original { declared, ..Original::new(meta.membership.clone()) };
+    original.record_restore(&target.store, meta.revision, cluster_id)?;
+    Ok((finish(config, env, &target, cluster_id, me, &[]).await?, original.purpose(&target.store)?))
 }
 
 /// Like [`restore`], for the database that `etcdutl snapshot restore` wrote. The revision is kept, and the membership
@@ -211,31 +239,66 @@ pub(crate) fn create_store(config: &Config, env: &dyn Env, keyring: Option<&Keyr
     NewStore::create(config, env, keyring.map(Ciphers::generate).transpose()?)
 }
 
-/// Begins a timeline in a store that was restored at `revision` from data with the `parent` membership. Its ID is that
-/// of the new cluster, which every host derives from the same inputs.
-pub(super) fn record_restore(
-    store: &Store,
-    parent: &[u8],
-    revision: Revision,
-    cluster_id: ClusterId,
-) -> Result<(), Error> {
-    let parent_members = raft::addresses_of(parent)?;
-    let mut urls = raft::addresses_of(&store.membership())?.into_iter().flat_map(|member| member.peer_urls);
-    let is_in_place = urls.any(|url| parent_members.iter().any(|member| member.peer_urls.contains(&url)));
-    let mut history = history::read(parent).map_err(Error::fatal)?;
-    // The log starts again.
-    history.terms.clear();
-    let fork = Fork {
-        id: cluster_id.get(),
-        cause: if is_in_place { ForkCause::Restored } else { ForkCause::Copied }.into(),
-        parent_revision: revision.get(),
-        parent_members,
-        start: Some(RESTORED_LOG_ID.into()),
-        start_revision: store.revision().get(),
-        ..Fork::default()
-    };
-    history::push_fork(&mut history, fork);
-    raft::rewrite_membership(store, history::attach(&store.membership(), history).map_err(Error::fatal)?.into())
+/// What a restore knows of the cluster that its data comes from.
+#[derive(Default)]
+pub(super) struct Original {
+    /// The stored membership, with the history, in the snapshot or base.
+    pub membership: Bytes,
+    /// The members that the replayed log has removed since.
+    pub removed: BTreeSet<MemberId>,
+    pub declared: Option<RestorePurpose>,
+}
+
+impl Original {
+    pub fn new(membership: Bytes) -> Self {
+        Self { membership, ..Self::default() }
+    }
+
+    fn members(&self) -> Result<Vec<MemberAddress>, Error> {
+        let mut members = raft::addresses_of(&self.membership)?;
+        members.retain(|member| !self.removed.contains(&MemberId::new(member.id)));
+        Ok(members)
+    }
+
+    /// The peer URLs that its members share with those of the restored `store`.
+    fn shared_urls(&self, store: &Store) -> Result<Vec<String>, Error> {
+        let members = self.members()?;
+        let urls = raft::addresses_of(&store.membership())?.into_iter().flat_map(|member| member.peer_urls);
+        Ok(urls.filter(|url| members.iter().any(|member| member.peer_urls.contains(url))).collect())
+    }
+
+    pub fn purpose(&self, store: &Store) -> Result<RestorePurpose, Error> {
+        let is_in_place = !self.shared_urls(store)?.is_empty();
+        Ok(self.declared.unwrap_or(if is_in_place { RestorePurpose::Replacement } else { RestorePurpose::Copy }))
+    }
+
+    /// Begins a timeline in a store that was restored at `revision`. Its ID is that of the new cluster, which every host
+    /// derives from the same inputs.
+    pub fn record_restore(&self, store: &Store, revision: Revision, cluster_id: ClusterId) -> Result<(), Error> {
+        let mut history = history::read(&self.membership).map_err(Error::fatal)?;
+        // The log starts again.
+        history.terms.clear();
+        let members = raft::addresses_of(&store.membership())?;
+        let urls: Vec<_> = members.iter().flat_map(|member| &member.peer_urls).collect();
+        history::record_members(&mut history, &urls);
+        let cause = match self.purpose(store)? {
+            RestorePurpose::Replacement => ForkCause::Restored,
+            RestorePurpose::Copy => ForkCause::Copied,
+        };
+        let fork = Fork {
+            id: cluster_id.get(),
+            cause: cause.into(),
+            is_declared: self.declared.is_some(),
+            shared_urls: if self.declared.is_some() { Vec::new() } else { self.shared_urls(store)? },
+            parent_revision: revision.get(),
+            parent_members: self.members()?,
+            start: Some(RESTORED_LOG_ID.into()),
+            start_revision: store.revision().get(),
+            ..Fork::default()
+        };
+        history::push_fork(&mut history, fork);
+        raft::rewrite_membership(store, history::attach(&store.membership(), history).map_err(Error::fatal)?.into())
+    }
 }
 
 /// Writes the log and the identity once the store, and those of the named keyspaces' `replicas`, are complete.

@@ -3,7 +3,7 @@
 //! The history is stored behind the Raft membership, so every snapshot, rebuild and backup carries it.
 
 use prost::{DecodeError, Message};
-use quorate_proto::fleet_v1::{Fork, History, LogPosition, Stamp, Standing, StoredHistory, TermMark};
+use quorate_proto::fleet_v1::{Fork, History, LogPosition, Stamp, Standing, StoredHistory, TermMark, WriteRange};
 use quorate_proto::peer::Membership;
 
 /// A replica that has missed more recoveries than this is a rival, even if it has no writes of its own.
@@ -11,6 +11,9 @@ const FORKS_MAX: usize = 16;
 
 /// A divergence is recognized as long as both sides remember one of the terms since.
 const TERMS_MAX: usize = 64;
+
+/// A restore on a machine that was retired before these is a rival again.
+const RETIRED_URLS_MAX: usize = 32;
 
 /// The history in a stored membership. It is empty if an earlier version wrote that.
 pub(crate) fn read(membership: &[u8]) -> Result<History, DecodeError> {
@@ -24,7 +27,8 @@ pub(crate) fn attach(membership: &[u8], history: History) -> Result<Vec<u8>, Dec
 }
 
 pub(crate) fn of(standing: &Standing) -> &History {
-    static UNKNOWN: History = History { root: 0, forks: Vec::new(), terms: Vec::new() };
+    static UNKNOWN: History =
+        History { root: 0, forks: Vec::new(), terms: Vec::new(), automatic_writes: None, retired_urls: Vec::new() };
     standing.history.as_ref().unwrap_or(&UNKNOWN)
 }
 
@@ -57,7 +61,8 @@ pub(crate) fn is_forking(standing: &Standing) -> bool {
 /// What a leader puts into the first entry of its term, at `index`. A keyspace's first leader begins its history.
 pub(crate) fn stamp(own: &History, index: u64, nonce: u64) -> Stamp {
     let root = if index == 1 { nonce } else { own.root };
-    Stamp { nonce, history: Some(History { root, forks: own.forks.clone(), terms: Vec::new() }) }
+    let history = History { root, forks: own.forks.clone(), ..History::default() };
+    Stamp { nonce, history: Some(history), ..Stamp::default() }
 }
 
 /// Applies a stamped entry. `mark` describes it, apart from the nonce.
@@ -72,6 +77,28 @@ pub(crate) fn apply_stamp(history: &mut History, stamp: Stamp, mark: TermMark) {
     if stamp.nonce != 0 {
         push_bounded(&mut history.terms, TermMark { nonce: stamp.nonce, ..mark }, TERMS_MAX);
     }
+    for url in stamp.retired_urls {
+        push_bounded(&mut history.retired_urls, url, RETIRED_URLS_MAX);
+    }
+}
+
+/// Records that [`Standing::writes`] went from `before` to `after` without a client.
+pub(crate) fn record_automatic_writes(history: &mut History, before: u64, after: u64) {
+    history.automatic_writes = Some(WriteRange { before: without_automatic_writes(history, before), after });
+}
+
+/// What [`Standing::writes`] was after the latest write of a client. A write of unknown origin counts as a client's.
+pub(crate) fn last_client_write(standing: &Standing) -> u64 {
+    without_automatic_writes(of(standing), standing.writes)
+}
+
+fn without_automatic_writes(history: &History, writes: u64) -> u64 {
+    history.automatic_writes.filter(|run| run.after == writes).map_or(writes, |run| run.before)
+}
+
+/// Call it with the members' peer URLs whenever they change.
+pub(crate) fn record_members(history: &mut History, urls: &[&String]) {
+    history.retired_urls.retain(|retired| !urls.contains(&retired));
 }
 
 /// Makes `fork` the child of the current timeline.

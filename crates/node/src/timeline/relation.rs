@@ -5,7 +5,7 @@
 
 use super::history::{self, fork_id, recency, unshared_forks};
 use crate::released;
-use quorate_proto::fleet_v1::{Fork, ForkCause, LogPosition, Standing, TermMark};
+use quorate_proto::fleet_v1::{Fork, ForkCause, History, LogPosition, Standing, TermMark};
 
 /// What another replica's timeline is to this one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -66,13 +66,44 @@ pub(crate) fn has_discarded(winner: &Standing, loser: &Standing) -> bool {
     discards.any(|discard| (discard.cluster_id, discard.fork_id) == timeline && loser.writes <= discard.writes)
 }
 
+/// Whether `own` has applied a client's write since it parted from `other`. True if that is not known.
+pub(crate) fn has_client_writes(own: &Standing, other: &Standing) -> bool {
+    own.cluster_id != other.cluster_id
+        || (!continues(other, own) && history::last_client_write(own) > writes_at_parting(own, other))
+}
+
+/// A lower limit for [`Standing::writes`] at the point where `own` left the history of `other`.
+fn writes_at_parting(own: &Standing, other: &Standing) -> u64 {
+    let [ours, theirs] = [own, other].map(history::of);
+    let first_fork = |of, without| unshared_forks(of, without).first().map(|fork| fork.parent_writes);
+    let forks = [first_fork(ours, theirs), first_fork(theirs, ours)];
+    if let [Some(taken_from_other), None] = forks {
+        return taken_from_other;
+    }
+    // The logs may have diverged before any fork, in a term that only one of them has.
+    let first_term = |of: &History, without: &History| {
+        let is_shared = |mark: &TermMark| without.terms.iter().any(|known| known.nonce == mark.nonce);
+        let Some(shared) = of.terms.iter().rposition(is_shared) else { return Some(0) };
+        of.terms.get(shared + 1).map(|mark| mark.writes)
+    };
+    forks.into_iter().chain([first_term(ours, theirs), first_term(theirs, ours)]).flatten().fold(other.writes, u64::min)
+}
+
 fn are_related(a: &Standing, b: &Standing) -> bool {
     let [of_a, of_b] = [a, b].map(history::of);
     if of_a.root == 0 || of_b.root == 0 {
         return a.cluster_id == b.cluster_id;
     }
-    let mut forks = unshared_forks(of_a, of_b).iter().chain(unshared_forks(of_b, of_a));
-    of_a.root == of_b.root && forks.all(|fork| fork.cause() != ForkCause::Copied)
+    of_a.root == of_b.root && !is_copy_of(of_a, of_b) && !is_copy_of(of_b, of_a)
+}
+
+/// Whether `own` comes from a restore that runs beside `original`. A restore of an old backup cannot know which
+/// machines have been retired since, so it may take itself for a replacement.
+fn is_copy_of(own: &History, original: &History) -> bool {
+    let is_on_retired_machines = |fork: &Fork| {
+        !fork.shared_urls.is_empty() && fork.shared_urls.iter().all(|url| original.retired_urls.contains(url))
+    };
+    unshared_forks(own, original).iter().any(|fork| fork.cause() == ForkCause::Copied || is_on_retired_machines(fork))
 }
 
 fn are_on_one_timeline(a: &Standing, b: &Standing) -> bool {

@@ -1,12 +1,12 @@
 //! Examples of each rule. `tests/model` checks how the rules work together.
 
-use super::course::{Course, Family, Seen};
+use super::course::{Course, Family, Seen, Usage};
 use super::history;
 use super::relation::Relation::{Rival, Same, Successor, Superseded, Unrelated, Winner};
-use super::relation::{is_contained, lacks_applied, relation};
+use super::relation::{has_client_writes, is_contained, lacks_applied, relation};
 use crate::released::timeline::fork_start;
 use quorate_proto::fleet_v1::Activity::{Serving, Waiting, Writing, Yielded};
-use quorate_proto::fleet_v1::{Discard, Fork, ForkCause, History, LogPosition, Standing, TermMark};
+use quorate_proto::fleet_v1::{Discard, Fork, ForkCause, History, LogPosition, Stamp, Standing, TermMark};
 
 /// Builds a standing from the events in a replica's life.
 struct Replica(Standing);
@@ -49,6 +49,29 @@ impl Replica {
     fn write(self) -> Self {
         let position = LogPosition { index: self.last().index + 1, ..self.last() };
         Self(Standing { revision: self.0.revision + 1, writes: self.0.writes + 1, ..self.0 }).applied_to(position)
+    }
+
+    fn expire_lease(self) -> Self {
+        self.write().with(|standing| {
+            history::record_automatic_writes(
+                standing.history.get_or_insert_default(),
+                standing.writes - 1,
+                standing.writes,
+            );
+        })
+    }
+
+    fn retire(self, url: &str) -> Self {
+        let stamp = Stamp { retired_urls: vec![url.into()], ..Stamp::default() };
+        self.with(|standing| history::apply_stamp(standing.history.get_or_insert_default(), stamp, TermMark::default()))
+    }
+
+    /// An undeclared restore, whose members have these URLs of the original's.
+    fn restore_at(self, urls: &[&str]) -> Self {
+        self.restore(ForkCause::Restored).with(|standing| {
+            standing.history.get_or_insert_default().forks[0].shared_urls =
+                urls.iter().map(ToString::to_string).collect();
+        })
     }
 
     fn fork_with(mut self, id: u64, change: impl FnOnce(&mut Fork)) -> Self {
@@ -95,6 +118,9 @@ fn kept() -> Replica {
 #[test]
 fn relations_follow_from_the_histories() {
     let catalog_only = original().write().with(|standing| standing.is_catalog_only = true);
+    let rehired = original()
+        .retire("c")
+        .with(|standing| history::record_members(standing.history.get_or_insert_default(), &[&"c".to_owned()]));
     for (case, own, other, expected) in [
         ("a lagging follower", original(), original().elect(2, 12).write(), Same),
         ("a deposed leader", original().log_write(), original().elect(2, 12), Same),
@@ -119,6 +145,10 @@ fn relations_follow_from_the_histories() {
         ("the operator's choice", original().write(), kept(), Winner),
         ("a write after that choice", original().write().write(), kept(), Rival),
         ("a drill", original(), original().restore(ForkCause::Copied), Unrelated),
+        ("a restore on a retired machine", original().retire("c"), original().restore_at(&["c"]), Unrelated),
+        ("one that includes a member's", original().retire("c"), original().restore_at(&["b", "c"]), Rival),
+        ("a declared replacement", original().retire("c"), original().restore(ForkCause::Restored), Rival),
+        ("a machine that has a member again", rehired, original().restore_at(&["c"]), Rival),
         ("a reused address", original(), empty().elect(1, 21), Unrelated),
     ] {
         assert_eq!(relation(&own.0, &other.0), expected, "{case}");
@@ -158,8 +188,48 @@ fn one_entry_can_show_that_a_leader_lacks_an_applied_one() {
 }
 
 #[test]
-fn only_the_more_active_rival_serves() {
-    let [old, new] = [original().write().0, recovered().0];
+fn only_the_writes_of_clients_since_two_replicas_parted_count() {
+    for (case, own, other, expected) in [
+        ("a write", original().write(), recovered(), true),
+        ("expired leases", original().expire_lease().elect(2, 12).expire_lease(), recovered(), false),
+        ("a write before them", original().write().expire_lease(), recovered(), true),
+        ("a write after them", original().expire_lease().write(), recovered(), true),
+        ("an unused recovery", recovered().expire_lease(), original().write(), false),
+        ("what a recovery took along", original().write().fork(7), original().elect(2, 12), false),
+        ("fewer writes, but others", original().elect(2, 12).write(), original().write().write().fork(7), true),
+        ("a restore, which undoes writes", original().restore(ForkCause::Restored), original().write(), true),
+    ] {
+        assert_eq!(has_client_writes(&own.0, &other.0), expected, "{case}");
+    }
+}
+
+#[test]
+fn a_rival_without_client_writes_stops_no_side_that_is_as_active() {
+    let [old_wins, new_wins] =
+        [[Course::Prevail, Course::StayOut(Yielded)], [Course::StayOut(Yielded), Course::Prevail]];
+    let idle = || original().expire_lease();
+    let [none, in_use] = [Usage::default(), Usage::new(Serving, true)];
+    for (case, old, new, tenant_of_old, expected) in [
+        ("a used recovery", (idle(), Serving), (recovered().write(), Serving), none, new_wins),
+        ("an unused one", (original().write(), Serving), (recovered(), Serving), none, old_wins),
+        ("neither is used", (idle(), Serving), (recovered(), Serving), none, new_wins),
+        ("writes from before they parted", (idle(), Writing), (recovered().write(), Writing), none, new_wins),
+        ("both have just started", (idle(), Waiting), (recovered().write(), Waiting), none, new_wins),
+        ("a machine that comes back", (idle(), Serving), (recovered().write(), Waiting), none, old_wins),
+        ("a used tenant", (idle(), Serving), (recovered(), Serving), in_use, old_wins),
+        ("one on a machine that comes back", (idle(), Waiting), (recovered(), Serving), in_use, new_wins),
+    ] {
+        let seen =
+            [&old, &new].map(|(replica, activity)| Seen { standing: &replica.0, activity: *activity, is_held: false });
+        let mut family = Family::new(seen.into());
+        family.add_tenant(0, 1, tenant_of_old);
+        assert_eq!([0, 1].map(|own| family.course(own)), expected, "{case}");
+    }
+}
+
+#[test]
+fn of_rivals_with_client_writes_only_the_more_active_one_serves() {
+    let [old, new] = [original().write().0, recovered().write().0];
     for (activities, expected) in [
         ([Writing, Serving], [Course::Prevail, Course::StayOut(Yielded)]),
         ([Waiting, Serving], [Course::StayOut(Yielded), Course::Prevail]),

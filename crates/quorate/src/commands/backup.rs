@@ -211,6 +211,9 @@ impl RestoreArgs {
                     warn(error)?;
                 }
             }
+            if let Some(purpose) = options.declared() {
+                plan.declare(purpose);
+            }
             note_origin(archive, &plan)?;
             let progress = Progress::new("restoring", Unit::Bytes);
             let report = |done, total| progress.update(done, total);
@@ -232,7 +235,7 @@ impl RestoreArgs {
             .problems
             .iter()
             .try_for_each(|it| warn(format_args!("a keyspace or its last writes may be missing: {it}")))?;
-        print_restored(&restored.member, &data_dir)
+        print_restored(&restored.member, restored.purpose, &data_dir)
     }
 }
 

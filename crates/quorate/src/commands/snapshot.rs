@@ -28,7 +28,7 @@ use quorate_crypto::Keyring;
 use quorate_os::files::{copy_owner, open_stream};
 use quorate_proto::etcdserverpb::*;
 use quorate_proto::quorate_v1::MemberReportRequest;
-use quorate_server::offline::{self, RestoreRequest, Restored};
+use quorate_server::offline::{self, RestorePurpose, RestoreRequest, Restored};
 
 use super::revision_bump::BumpArgs;
 use super::snapshot_encoding::Encoder;
@@ -168,6 +168,10 @@ pub struct RestoreOptions {
     #[arg(long, default_value = "redb", value_name = "ENGINE")]
     storage_engine: String,
 
+    /// What the new cluster is to the original [default: a replacement if it reuses a member's peer URL]
+    #[arg(long = "as", value_name = "PURPOSE")]
+    purpose: Option<Purpose>,
+
     #[command(flatten)]
     pub(super) content: ContentArgs,
 
@@ -177,6 +181,14 @@ pub struct RestoreOptions {
 
     #[command(flatten)]
     pub(super) keys: KeyArgs,
+}
+
+#[derive(Debug, Clone, Copy, clap::ValueEnum)]
+enum Purpose {
+    /// It takes the original's place, so that only one of the two may serve
+    Replacement,
+    /// It runs beside the original, as for a drill
+    Copy,
 }
 
 /// How a restore checks a snapshot and continues its revisions.
@@ -473,21 +485,22 @@ impl RestoreArgs {
         let request = RestoreRequest { check_hash: !options.content.skip_hash_check, revision_bump, flags, snapshot };
         let mut signals = Signals::new()?;
         let progress = Progress::new("restoring", Unit::Bytes);
+        let report = |done, total| progress.update(done, total);
         let restored = tokio::select! {
-            restored = offline::restore_with(request, keyring.as_ref(), |done, total| progress.update(done, total)) => {
+            restored = offline::restore_as(request, options.declared(), keyring.as_ref(), report) => {
                 restored.map_err(|error| file.error(error))
             }
             // Dropping the future removes the partially restored directories.
             () = signals.next() => Err(CliError::new(Exit::Interrupted, "interrupted: nothing was restored")),
         };
         drop(progress);
-        let (restored, data_dir) = restored?;
-        print_restored(&restored, &data_dir)
+        let (restored, purpose, data_dir) = restored?;
+        print_restored(&restored, purpose, &data_dir)
     }
 }
 
 /// Prints the outcome of a restore.
-pub(super) fn print_restored(restored: &Restored, data_dir: &Path) -> Result<(), CliError> {
+pub(super) fn print_restored(restored: &Restored, purpose: RestorePurpose, data_dir: &Path) -> Result<(), CliError> {
     print_line(format_args!(
         "Restored member {:x} of cluster {:x} in {}",
         restored.member_id.get(),
@@ -495,6 +508,11 @@ pub(super) fn print_restored(restored: &Restored, data_dir: &Path) -> Result<(),
         data_dir.display()
     ))?;
     print_line(format_args!("Revision {}, compacted {}", restored.revision, restored.compacted))?;
+    print_line(if purpose == RestorePurpose::Copy {
+        "It is a copy, which runs independently of the original cluster"
+    } else {
+        "It replaces the original cluster, and may stop any member of that which still runs; for a drill, use --as copy"
+    })?;
     if restored.alarms > 0 {
         print_line(format_args!(
             "The snapshot has {} alarm(s), and the new cluster keeps them: see `quorate alarm list`, `quorate alarm \
@@ -510,6 +528,14 @@ impl RestoreOptions {
     pub(super) fn revision_bump(&self) -> Result<u64, CliError> {
         let names = self.initial_cluster.split(',').filter_map(|member| Some(member.split_once('=')?.0.trim()));
         self.content.bump.bump(names.collect::<BTreeSet<_>>().len())
+    }
+
+    /// The purpose, if the operator has declared it.
+    pub(super) fn declared(&self) -> Option<RestorePurpose> {
+        self.purpose.map(|purpose| match purpose {
+            Purpose::Replacement => RestorePurpose::Replacement,
+            Purpose::Copy => RestorePurpose::Copy,
+        })
     }
 
     /// The server flags that identify the new member.

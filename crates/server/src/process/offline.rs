@@ -14,7 +14,8 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 pub use quorate_node::{
-    DiskFault, HashKv, ReplicaSnapshot, Restored, SNAPSHOT_CONTEXT, SnapshotStatus, Verified, VerifiedReplica,
+    DiskFault, HashKv, ReplicaSnapshot, RestorePurpose, Restored, SNAPSHOT_CONTEXT, SnapshotStatus, Verified,
+    VerifiedReplica,
 };
 
 /// The parameters of [`restore`].
@@ -52,11 +53,25 @@ pub async fn restore_with(
     keyring: Option<&Keyring>,
     progress: impl FnMut(u64, u64) + Send,
 ) -> Result<(Restored, PathBuf), StartError> {
+    let (restored, _, data_dir) = restore_as(request, None, keyring, progress).await?;
+    Ok((restored, data_dir))
+}
+
+/// Like [`restore_with`], and also returns the purpose, which it infers unless it is `declared`.
+///
+/// # Errors
+/// As [`restore_with`].
+pub async fn restore_as(
+    request: RestoreRequest,
+    declared: Option<RestorePurpose>,
+    keyring: Option<&Keyring>,
+    progress: impl FnMut(u64, u64) + Send,
+) -> Result<(Restored, RestorePurpose, PathBuf), StartError> {
     let RestoreRequest { snapshot, check_hash, revision_bump, flags } = request;
     let new = NewDataDir::claim(flags)?;
     let restore = quorate_node::Restore { snapshot, check_hash, revision_bump, config: new.config.clone() };
-    let restored = quorate_node::restore_with(&restore, keyring, &new.env, progress).await?;
-    Ok((restored, new.keep()?))
+    let (restored, purpose) = quorate_node::restore_as(&restore, declared, keyring, &new.env, progress).await?;
+    Ok((restored, purpose, new.keep()?))
 }
 
 /// Like [`restore_with`], from a point in a continuous backup. `flags` are as in [`RestoreRequest`].

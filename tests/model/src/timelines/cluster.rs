@@ -22,6 +22,8 @@ pub struct Machine {
     /// Stays set until the machine notices that its leader or quorum is gone, which can take any time.
     pub has_leader: bool,
     pub has_acknowledged_write: bool,
+    /// Whether it lets a voter with a newer log campaign first, as in `raft/deferral.rs`.
+    pub defers: bool,
     pub hold: Option<Hold>,
     /// The RIVALS file.
     pub remembered: [Option<View>; MEMBERS],
@@ -35,6 +37,7 @@ impl Machine {
             is_leader: false,
             has_leader: false,
             has_acknowledged_write: false,
+            defers: false,
             hold: None,
             remembered: Default::default(),
         }
@@ -60,6 +63,7 @@ impl Machine {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Hash)]
 pub struct Budget {
     pub writes: u8,
+    pub expiries: u8,
     pub elections: u8,
     /// Crashes and election timeouts.
     pub failures: u8,
@@ -76,6 +80,7 @@ pub struct Facts {
     pub given_up: Writes,
     pub trashed: Writes,
     pub has_rolled_back: bool,
+    pub has_restored_backup: bool,
     /// Acknowledged writes that a replica dropped without a copy in the trash.
     pub destroyed: Writes,
     /// Acknowledged writes that a replica served and then dropped, although no operator gave them up.

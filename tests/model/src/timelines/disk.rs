@@ -4,7 +4,7 @@
 //! the product's rules see only the standing.
 
 use crate::timeline::history;
-use quorate_proto::fleet_v1::{Discard, Fork, ForkCause, History, LogPosition, Standing, TermMark};
+use quorate_proto::fleet_v1::{Discard, Fork, ForkCause, History, LogPosition, Stamp, Standing, TermMark};
 use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Deref;
@@ -18,9 +18,24 @@ const REVISION_BUMP: u64 = 100;
 
 #[derive(Clone, Debug, PartialEq, Hash)]
 pub enum Payload {
-    Blank { nonce: u64 },
+    Blank {
+        nonce: u64,
+    },
     Write(Writes),
-    Fork { id: u64, cause: ForkCause, voter: usize, discards: Vec<Discard> },
+    /// A lease has expired. Earlier versions do not record that no client asked for this.
+    Expiry {
+        is_recorded: bool,
+    },
+    /// An operator has removed this member.
+    Retirement(usize),
+    /// A drill is a database of its own, whatever `cause` the restore has inferred.
+    Fork {
+        id: u64,
+        cause: ForkCause,
+        voter: usize,
+        discards: Vec<Discard>,
+        is_drill: bool,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Hash)]
@@ -63,7 +78,7 @@ impl Contents {
 
     /// The drill that this data belongs to. A drill is a database of its own.
     pub fn drill(&self) -> Option<&Entry> {
-        self.entries.iter().rfind(|entry| matches!(entry.payload, Payload::Fork { cause: ForkCause::Copied, .. }))
+        self.entries.iter().rfind(|entry| matches!(entry.payload, Payload::Fork { is_drill: true, .. }))
     }
 
     /// Whether Raft cannot bring two replicas of one database to the same state.
@@ -93,7 +108,8 @@ impl Contents {
                 Payload::Blank { nonce } => {
                     standing.unapplied_terms.push(TermMark { position, nonce, ..TermMark::default() })
                 }
-                Payload::Write(_) => standing.unapplied_write = position,
+                Payload::Write(_) | Payload::Expiry { .. } => standing.unapplied_write = position,
+                Payload::Retirement(_) => {}
                 Payload::Fork { .. } => unreachable!("a fork is flushed"),
             }
         }
@@ -109,29 +125,40 @@ impl Contents {
 fn apply(entry: &Entry, standing: &mut Standing, history: &mut History) {
     let position = Some(entry.position);
     match &entry.payload {
-        Payload::Write(_) => standing.writes += 1,
+        Payload::Write(_) | Payload::Expiry { is_recorded: false } => standing.writes += 1,
+        Payload::Expiry { is_recorded: true } => write_automatically(1, standing, history),
+        Payload::Retirement(member) => {
+            let stamp = Stamp { retired_urls: vec![member.to_string()], ..Stamp::default() };
+            history::apply_stamp(history, stamp, TermMark::default());
+        }
         Payload::Blank { nonce } => {
             let previous_term = standing.applied.unwrap_or_default().term;
             let mark = TermMark { position, previous_term, writes: standing.writes, nonce: 0 };
             history::apply_stamp(history, history::stamp(history, entry.position.index, *nonce), mark);
         }
-        Payload::Fork { id, cause, discards, .. } => {
+        Payload::Fork { id, cause, voter, discards, .. } => {
             let mut fork = Fork { id: *id, start: position, discards: discards.clone(), ..Fork::default() };
             fork.set_cause(*cause);
             if matches!(cause, ForkCause::Restored | ForkCause::Copied) {
                 history.terms.clear();
                 standing.cluster_id = *id;
+                fork.shared_urls.extend((*cause == ForkCause::Restored).then(|| voter.to_string()));
             } else {
                 fork.parent_end = standing.applied;
                 fork.parent_writes = standing.writes;
             }
             if *cause == ForkCause::Recovered {
-                standing.writes += REVISION_BUMP;
+                write_automatically(REVISION_BUMP, standing, history);
             }
             history::push_fork(history, fork);
         }
     }
     standing.applied = position;
+}
+
+fn write_automatically(count: u64, standing: &mut Standing, history: &mut History) {
+    history::record_automatic_writes(history, standing.writes, standing.writes + count);
+    standing.writes += count;
 }
 
 /// Immutable [`Contents`], which many states share.

@@ -12,14 +12,14 @@
 //!   covers the writes that a replica has applied. The product's rollback detection narrows this, and is left out.
 //!   For the same reason, a recovery after a rollback may leave a participant behind as a rival.
 //! - A copy of a machine restarts. A leader that resumes from a memory image would reuse its term and its nonce.
-//! - Two sides that both serve while they are apart look alike, so both stop unless just one has acknowledged a write.
-//!   A side without a leader looks like one that has just come back, so it yields to one that serves.
+//! - A side without a leader looks like one that has just come back, so it yields to one that serves.
+//! - Machines that start together reach each other while they defer, and the one with the newest log can win.
 //! - Random IDs and nonces do not collide.
 //!
 //! One more follows from the format. `--keep` names the loser by its fork and its number of writes. An older copy of
 //! the loser that takes new writes up to that number thus goes to the trash too, without a second choice.
 //!
-//! The model also leaves out catalog-only members, earlier versions, the archive, the limits on a history's length, and
+//! The model also leaves out named keyspaces, catalog-only members, the archive, the limits on a history's length, and
 //! promotions after a recovery. A watcher sees its peers and acts in one step.
 
 mod cluster;
@@ -44,6 +44,7 @@ static UNUSED: LazyLock<Cluster> = LazyLock::new(|| Cluster::new(Budget::default
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Step {
     Write,
+    ExpireLease,
     Replicate { to: usize },
     Campaign { voter: usize },
     TimeOut,
@@ -85,6 +86,9 @@ impl Model for Timelines {
             if budget.writes > 0 && machine.is_leader && machine.hold.is_none() {
                 add(Step::Write);
             }
+            if budget.expiries > 0 && machine.is_leader && machine.hold.is_none() {
+                add(Step::ExpireLease);
+            }
             if budget.elections > 0 {
                 each(ALL).for_each(|voter| add(Step::Campaign { voter }));
             }
@@ -112,6 +116,7 @@ impl Model for Timelines {
         let budget = &mut cluster.budget;
         match step {
             Step::Write => budget.writes -= 1,
+            Step::ExpireLease => budget.expiries -= 1,
             Step::Campaign { .. } => budget.elections -= 1,
             Step::TimeOut | Step::Restart | Step::CutPower => budget.failures -= 1,
             Step::CopyDisk => budget.copies -= 1,
@@ -121,6 +126,7 @@ impl Model for Timelines {
         let machine = &mut cluster.machines[me];
         match step {
             Step::Write => cluster.write(me),
+            Step::ExpireLease => cluster.expire_lease(self.rules, me),
             Step::Replicate { to } => cluster.replicate(self.rules, me, to)?,
             Step::Campaign { voter } => cluster.campaign(self.rules, me, voter)?,
             Step::TimeOut => machine.has_leader.then(|| machine.lose_leader())?,
@@ -129,7 +135,7 @@ impl Model for Timelines {
             Step::Watch { .. } if self.rules == Rules::Released => machine.hold = None,
             Step::Watch { reached } => cluster.watch(me, reached),
             Step::CopyDisk => cluster.spares[me] = (machine.disk.clone(), machine.term),
-            Step::Operate { incident, reached } => cluster.operate(incident, me, reached)?,
+            Step::Operate { incident, reached } => cluster.operate(self.rules, incident, me, reached)?,
         }
         if cluster.budget.incidents == 0 && before.budget.incidents > 0 {
             // Nothing reads the spares any more, so they need not tell states apart.

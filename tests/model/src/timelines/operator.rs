@@ -1,7 +1,8 @@
 //! A careless operator, who does each of these things on any member and at any moment.
 
-use super::cluster::{Cluster, Machine, Members, each};
+use super::cluster::{ALL, Cluster, Machine, Members, each};
 use super::disk::{Entry, Payload};
+use super::raft::Rules;
 use super::watcher::Hold;
 use crate::released::timeline::fork_start;
 use crate::timeline::history::recency;
@@ -24,11 +25,15 @@ pub enum Incident {
     Restore,
     /// The same for a drill elsewhere, which then gets this member's address.
     Drill,
+    /// Removes this member, and uses its machine for a drill, which takes itself for a replacement.
+    DrillOnRetiredMachine,
+    /// Starts all machines together from their spare disks, which may be of different ages.
+    SwapAllDisks,
 }
 
 impl Cluster {
     /// `reached` has the members that answer `quorate recover`.
-    pub fn operate(&mut self, incident: Incident, me: usize, reached: Members) -> Option<()> {
+    pub fn operate(&mut self, rules: Rules, incident: Incident, me: usize, reached: Members) -> Option<()> {
         match incident {
             Incident::Force => {
                 self.fork(me, reached, ForkCause::Forced, Vec::new());
@@ -46,8 +51,32 @@ impl Cluster {
             }
             Incident::Recover | Incident::Keep => self.recover(me, reached, incident == Incident::Keep)?,
             Incident::SwapDisk => self.swap_disk(me),
-            Incident::Restore => self.restore(me, ForkCause::Restored),
-            Incident::Drill => self.restore(me, ForkCause::Copied),
+            Incident::Restore => self.restore(me, ForkCause::Restored, false),
+            Incident::Drill => self.restore(me, ForkCause::Copied, true),
+            Incident::DrillOnRetiredMachine => {
+                self.remove_member(rules, me)?;
+                self.restore(me, ForkCause::Restored, true);
+            }
+            Incident::SwapAllDisks => {
+                for member in each(ALL) {
+                    self.swap_disk(member);
+                    self.machines[member].defers = rules == Rules::Timelines;
+                }
+            }
+        }
+        Some(())
+    }
+
+    /// The two other members commit the removal in one step, so they must be level.
+    fn remove_member(&mut self, rules: Rules, removed: usize) -> Option<()> {
+        let mut others = self.machines.iter_mut().enumerate().filter(|(member, _)| *member != removed);
+        let [(_, a), (_, b)] = [others.next()?, others.next()?];
+        (a.disk == b.disk && a.term == b.term && (a.is_leader || b.is_leader)).then_some(())?;
+        for machine in [a, b].into_iter().filter(|_| rules == Rules::Timelines) {
+            machine.disk.edit(|disk| {
+                disk.push(machine.term, Payload::Retirement(removed));
+                disk.apply_all();
+            });
         }
         Some(())
     }
@@ -98,7 +127,7 @@ impl Cluster {
         self.begin_timeline(
             me,
             fork_start(highest, me),
-            Payload::Fork { id: self.random_id(), cause, voter: me, discards },
+            Payload::Fork { id: self.random_id(), cause, voter: me, discards, is_drill: false },
         );
     }
 
@@ -121,7 +150,8 @@ impl Cluster {
         self.facts.has_rolled_back = true;
     }
 
-    fn restore(&mut self, me: usize, cause: ForkCause) {
+    fn restore(&mut self, me: usize, cause: ForkCause, is_drill: bool) {
+        self.facts.has_restored_backup |= !is_drill;
         let machine = &mut self.machines[me];
         std::mem::swap(&mut machine.disk, &mut self.spares[me].0);
         self.spares[me].1 = machine.term;
@@ -131,7 +161,7 @@ impl Cluster {
         self.begin_timeline(
             me,
             LogPosition { term: 1, index: 1 },
-            Payload::Fork { id, cause, voter: me, discards: Vec::new() },
+            Payload::Fork { id, cause, voter: me, discards: Vec::new(), is_drill },
         );
         self.machines[me].hold = Some(Hold::Unchecked);
     }

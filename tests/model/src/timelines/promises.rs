@@ -1,8 +1,9 @@
 //! The properties of the timeline model.
 
 use super::Timelines;
-use super::cluster::{ALL, Cluster, MEMBERS, each};
+use super::cluster::{ALL, Cluster, MEMBERS, Machine, each};
 use super::disk::writes_in;
+use super::operator::Incident;
 use super::raft::Rules;
 use super::watcher::Hold;
 use crate::timeline::course::Course;
@@ -13,6 +14,9 @@ use stateright::Property;
 pub const NOTHING_DESTROYED: &str = "promise 1: a replica drops an acknowledged write only into the trash";
 pub const ONE_SIDE_SERVES: &str = "promise 2: members that reach each other do not serve two timelines";
 pub const NOTHING_REPLACED: &str = "promise 3: only an operator replaces served data";
+pub const UNUSED_SIDE_STOPS_NONE: &str = "promise 4: a drill or a side without client writes stops no side with them";
+pub const ONE_SIDE_GOES_ON: &str = "promise 4: two sides that serve both stop only if clients have written to both";
+pub const OLD_DISKS_AGREE: &str = "machines that all go back and start together have no rival";
 pub const LOGS_MATCH: &str = "an append neither mixes two logs nor overwrites an applied entry";
 
 type Promise = Property<Timelines>;
@@ -26,6 +30,11 @@ pub fn always() -> Vec<Promise> {
             facts.replaced == 0 || (facts.has_rolled_back && facts.given_up != 0)
         }),
         Promise::always("promise 3: a machine that comes back stops no serving member", only_active_rivals_stop_others),
+        Promise::always(UNUSED_SIDE_STOPS_NONE, unused_sides_stop_no_used_one),
+        Promise::always(ONE_SIDE_GOES_ON, one_side_goes_on),
+        Promise::always(OLD_DISKS_AGREE, |model, cluster| {
+            model.incidents != [[Incident::SwapAllDisks]] || relations(cluster).all(|found| found == Relation::Same)
+        }),
         Promise::always(LOGS_MATCH, |_, cluster| !cluster.facts.has_mixed_logs),
         Promise::always("all participants can follow a recovery", |_, cluster| {
             cluster.facts.has_rolled_back || !cluster.facts.has_left_participant_behind
@@ -101,7 +110,7 @@ fn one_side_serves(model: &Timelines, cluster: &Cluster) -> bool {
             return true;
         }
         match model.rules {
-            Rules::Timelines => [(1 << a) | (1 << b), ALL]
+            Rules::Timelines | Rules::FirstTimelines => [(1 << a) | (1 << b), ALL]
                 .into_iter()
                 .all(|reached| !(cluster.keeps_serving(a, reached) && cluster.keeps_serving(b, reached))),
             Rules::Released => {
@@ -113,18 +122,57 @@ fn one_side_serves(model: &Timelines, cluster: &Cluster) -> bool {
     })
 }
 
-/// Machines that have just started stop no member that serves. A member that has acknowledged a write stops only if
-/// another side has acknowledged one too.
+/// Machines that have just started stop no member that serves. A member that has acknowledged a write, and has one
+/// that the other side lacks, stops only if that side has acknowledged one too.
 fn only_active_rivals_stop_others(_: &Timelines, cluster: &Cluster) -> bool {
     cluster.machines.iter().enumerate().filter(|(_, own)| own.hold.is_none() && own.has_leader).all(|(me, own)| {
         let may_stop_it = |member: usize| {
             let other = &cluster.machines[member];
             let has_written = other.has_acknowledged_write || other.hold == Some(Hold::Out(Activity::Writing));
-            let is_active = other.hold != Some(Hold::Unchecked) && (has_written || !own.has_acknowledged_write);
+            let is_in_use = own.has_acknowledged_write && is_ahead(own, other);
+            let is_active = other.hold != Some(Hold::Unchecked) && (has_written || !is_in_use);
             is_active
                 && (cluster.facts.has_rolled_back && other.disk != own.disk || other.disk.has_diverged_from(&own.disk))
         };
         let mut harmless = (1..=ALL).filter(|reached| reached & (1 << me) != 0 && !each(*reached).any(may_stop_it));
         harmless.all(|reached| !matches!(cluster.course(me, reached), Course::StayOut(_)))
+    })
+}
+
+fn serves(machine: &Machine) -> bool {
+    machine.hold.is_none() && machine.has_leader
+}
+
+/// Whether `own` has applied a client's write that `other` lacks.
+fn is_ahead(own: &Machine, other: &Machine) -> bool {
+    writes_in(own.disk.applied()) & !writes_in(&other.disk.entries) != 0
+}
+
+/// Whether `own` may have a client's write that `other` lacks. A restore undoes writes on purpose, which counts too.
+fn may_be_written(cluster: &Cluster, own: &Machine, other: &Machine) -> bool {
+    cluster.facts.has_restored_backup || writes_in(&own.disk.entries) & !writes_in(other.disk.applied()) != 0
+}
+
+fn unused_sides_stop_no_used_one(_: &Timelines, cluster: &Cluster) -> bool {
+    cluster.machines.iter().enumerate().filter(|(_, own)| serves(own)).all(|(me, own)| {
+        let is_harmless = |member: usize| {
+            let other = &cluster.machines[member];
+            member == me
+                || other.disk.drill() != own.disk.drill()
+                || (is_ahead(own, other) && !may_be_written(cluster, other, own))
+        };
+        let mut harmless = (1..=ALL).filter(|reached| reached & (1 << me) != 0 && each(*reached).all(is_harmless));
+        harmless.all(|reached| !matches!(cluster.course(me, reached), Course::StayOut(_)))
+    })
+}
+
+/// Sides that a rollback has parted have no later timeline to prefer.
+fn one_side_goes_on(_: &Timelines, cluster: &Cluster) -> bool {
+    pairs().filter(|(a, b)| a < b).all(|(a, b)| {
+        let [of_a, of_b] = [a, b].map(|member| &cluster.machines[member]);
+        let stops = |member| matches!(cluster.course(member, (1 << a) | (1 << b)), Course::StayOut(_));
+        let may_tie = of_a.disk.fork_id() == of_b.disk.fork_id()
+            || (may_be_written(cluster, of_a, of_b) && may_be_written(cluster, of_b, of_a));
+        !serves(of_a) || !serves(of_b) || may_tie || !stops(a) || !stops(b)
     })
 }

@@ -13,6 +13,8 @@ use quorate_proto::fleet_v1::{LogPosition, Standing};
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Rules {
     Timelines,
+    /// With members of `d516861`, which record neither expiry nor retirement, and campaign as soon as they start.
+    FirstTimelines,
     /// Those of `e691c067`: the cluster ID, the jump in the log, and one check of each append.
     Released,
 }
@@ -21,7 +23,7 @@ impl Rules {
     fn admit(self, receiver: &Machine, sender: &Machine) -> bool {
         let [own, theirs] = [receiver, sender].map(|machine| machine.disk.standing());
         let relation = match self {
-            Self::Timelines => relation(own, theirs),
+            Self::Timelines | Self::FirstTimelines => relation(own, theirs),
             Self::Released if own.cluster_id == theirs.cluster_id => Relation::Same,
             Self::Released => Relation::Unrelated,
         };
@@ -40,7 +42,7 @@ impl Rules {
     fn refuse_entries(self, entries: &[LogPosition], own: &Standing) -> bool {
         let applied = own.applied.unwrap_or_default();
         match self {
-            Self::Timelines => lacks_applied(entries, own),
+            Self::Timelines | Self::FirstTimelines => lacks_applied(entries, own),
             Self::Released => entries.iter().any(|entry| entry.index <= applied.index && entry.term > applied.term),
         }
     }
@@ -53,6 +55,8 @@ impl Cluster {
         let is_majority = candidate.disk.sole_voter().map_or(voter != me, |sole| sole == me && voter == me);
         let is_up_to_date = recency(Some(candidate.disk.last())) >= recency(Some(other.disk.last()));
         (is_majority && is_up_to_date && candidate.is_in_group() && rules.admit(other, candidate)).then_some(())?;
+        let is_newer = |peer: &Machine| recency(Some(peer.disk.last())) > recency(Some(candidate.disk.last()));
+        (!candidate.defers || !self.machines.iter().any(is_newer)).then_some(())?;
         let term = candidate.term.max(other.term) + 1;
         self.machines[voter].lose_leader();
         self.machines[voter].term = term;
@@ -72,6 +76,10 @@ impl Cluster {
         let write = self.facts.proposed + 1;
         self.facts.proposed |= write;
         self.propose(me, Payload::Write(write));
+    }
+
+    pub fn expire_lease(&mut self, rules: Rules, me: usize) {
+        self.propose(me, Payload::Expiry { is_recorded: rules == Rules::Timelines });
     }
 
     fn propose(&mut self, me: usize, payload: Payload) {
@@ -110,6 +118,7 @@ impl Cluster {
         follower.term = term;
         follower.is_leader = false;
         follower.has_leader = true;
+        follower.defers = false;
         Some(())
     }
 

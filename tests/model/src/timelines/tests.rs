@@ -1,8 +1,13 @@
 //! The bounds within which the model is checked.
 
 use super::cluster::{ALL, Budget, Cluster};
-use super::operator::Incident::{self, Drill, Force, ForkHalfway, Keep, Recover, Restore, SwapDisk};
-use super::promises::{LOGS_MATCH, NOTHING_DESTROYED, NOTHING_REPLACED, ONE_SIDE_SERVES};
+use super::operator::Incident::{
+    self, Drill, DrillOnRetiredMachine, Force, ForkHalfway, Keep, Recover, Restore, SwapAllDisks, SwapDisk,
+};
+use super::promises::{
+    LOGS_MATCH, NOTHING_DESTROYED, NOTHING_REPLACED, OLD_DISKS_AGREE, ONE_SIDE_GOES_ON, ONE_SIDE_SERVES,
+    UNUSED_SIDE_STOPS_NONE,
+};
 use super::raft::Rules;
 use super::{Step, Timelines};
 use crate::check::{assert_fails, assert_holds, is_deep};
@@ -15,8 +20,12 @@ const ANYTHING: &[Incident] = &[Force, ForkHalfway, Recover, Keep, SwapDisk, Res
 type Bounds = [u8; 4];
 
 fn model(incidents: &[&'static [Incident]], [writes, elections, failures, copies]: Bounds) -> Timelines {
-    let budget = Budget { writes, elections, failures, copies, incidents: incidents.len() as u8 };
+    let budget = Budget { writes, expiries: 0, elections, failures, copies, incidents: incidents.len() as u8 };
     Timelines { rules: Rules::Timelines, budget, incidents: incidents.to_vec(), wants_examples: false }
+}
+
+fn with_expiries(expiries: u8, model: Timelines) -> Timelines {
+    Timelines { budget: Budget { expiries, ..model.budget }, ..model }
 }
 
 fn exhaust(incidents: &[&'static [Incident]], quick: Bounds, deep: Bounds) {
@@ -54,6 +63,21 @@ fn a_restore_and_the_return_of_the_old_disk() {
 }
 
 #[test]
+fn leases_expire_on_both_sides() {
+    assert_holds(with_expiries(if is_deep() { 2 } else { 1 }, model(&[&[Force, Recover]], [1, 0, 0, 0])));
+}
+
+#[test]
+fn a_drill_on_a_retired_machine() {
+    exhaust(&[&[DrillOnRetiredMachine]], [2, 0, 0, 0], [2, 1, 0, 0]);
+}
+
+#[test]
+fn all_disks_go_back_to_different_moments() {
+    exhaust(&[&[SwapAllDisks]], [1, 1, 0, 1], [1, 2, 0, 2]);
+}
+
+#[test]
 fn long_sequences_of_mistakes() {
     let sequences: [&[&[Incident]]; 5] = [
         &[RECOVERIES],
@@ -63,7 +87,7 @@ fn long_sequences_of_mistakes() {
         &[ANYTHING; 5],
     ];
     for incidents in sequences {
-        model(incidents, [4, 4, 2, 2]).assert_holds_on_walks(if is_deep() { 30_000 } else { 1_000 });
+        with_expiries(2, model(incidents, [4, 4, 2, 2])).assert_holds_on_walks(if is_deep() { 30_000 } else { 1_000 });
     }
 }
 
@@ -104,6 +128,17 @@ fn the_released_rules_break_every_promise() {
         (model(&[&[SwapDisk]], [0, 2, 0, 0]), LOGS_MATCH),
     ] {
         assert_fails(Timelines { rules: Rules::Released, ..broken }, property, "with the released rules");
+    }
+}
+
+#[test]
+fn the_first_rules_for_timelines_stop_clusters_needlessly() {
+    for (broken, property) in [
+        (with_expiries(2, model(&[&[Recover]], [0, 0, 0, 0])), ONE_SIDE_GOES_ON),
+        (model(&[&[DrillOnRetiredMachine]], [1, 0, 0, 0]), UNUSED_SIDE_STOPS_NONE),
+        (model(&[&[SwapAllDisks]], [1, 1, 0, 1]), OLD_DISKS_AGREE),
+    ] {
+        assert_fails(Timelines { rules: Rules::FirstTimelines, ..broken }, property, "with the first rules");
     }
 }
 

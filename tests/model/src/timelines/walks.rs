@@ -14,7 +14,7 @@ const STEPS_PER_WALK: usize = 80;
 fn weight((_, step): &(usize, Step)) -> u32 {
     match step {
         Step::Replicate { .. } | Step::Write => 12,
-        Step::Watch { .. } => 4,
+        Step::Watch { .. } | Step::ExpireLease => 4,
         Step::Campaign { .. } | Step::CopyDisk => 2,
         Step::TimeOut | Step::Restart | Step::CutPower | Step::Operate { .. } => 1,
     }

@@ -1,4 +1,4 @@
-//! Checks the three promises, and the backup.
+//! Checks the first three promises, and the backup.
 
 use super::{Run, Write};
 use crate::machine::paused_runtime;

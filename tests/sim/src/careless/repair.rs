@@ -71,9 +71,10 @@ impl Run {
         let outcome = self.call(machine, async |node| node.recover(request).await);
         self.note(format!("m{machine} recovers: {outcome:?}"));
         for entry in outcome?.keyspaces.iter().filter(|entry| entry.new_revision > 0) {
-            let reused = seen
-                .iter()
-                .find(|((keyspace, _), revision)| *keyspace == entry.name && **revision >= entry.new_revision);
+            // A side that keeps its history goes on from its own last revision.
+            let next_revision = entry.new_revision + i64::from(entry.keeps_history);
+            let reused =
+                seen.iter().find(|((keyspace, _), revision)| *keyspace == entry.name && **revision >= next_revision);
             assert!(reused.is_none(), "the recovery continues at revision {}, below {reused:?}", entry.new_revision);
         }
         Ok(())

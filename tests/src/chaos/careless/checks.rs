@@ -1,4 +1,4 @@
-//! Checks the three promises.
+//! Checks the first three promises.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

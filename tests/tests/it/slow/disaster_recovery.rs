@@ -121,6 +121,18 @@ fn two_of_three_voters_are_lost() {
     cluster
         .eventually(1, "quorate --keyspace team-a --user root:secret put after recovery\nquorate put after recovery");
     cluster.eventually(1, "quorate backup verify file://$PWD/archive");
+
+    // A drill at the address of a member stops nothing.
+    cluster.site.stop(3, Signal::KILL);
+    let archive = format!("file://{}/archive", cluster.site.machine(1).display());
+    let drill = recipe("restore-drill").replace("s3://backups/prod", &archive);
+    cluster.start_with(3, &format!("unset QUORATE_JOIN QUORATE_CLUSTER_SIZE QUORATE_BACKUP_URL\n{drill}"));
+    let keyspaces = cluster.eventually(3, &recipe("restore-drill-check").replace("http:", "https:"));
+    assert!(keyspaces.contains("default"), "{keyspaces}");
+    assert_eq!(cluster.eventually(3, "quorate get greeting --print-value-only"), "hello\n");
+    cluster.eventually(1, "quorate put drill production");
+    cluster.eventually(1, "quorate recover --dry-run | grep 'nothing to recover'");
+    assert_eq!(cluster.eventually(3, "quorate get drill --print-value-only"), "passed\n");
 }
 
 #[test]

@@ -3,7 +3,7 @@
 mod text;
 
 use clap::Args;
-use quorate_client::{Error, KeyspaceRecovery, RecoverResponse, TimelineSide};
+use quorate_client::{Error, KeyspaceRecovery, RecoverRequest, RecoverResponse, TimelineSide};
 use serde_json::{Value, json};
 
 use self::text::{describe_failures, describe_plan, describe_result};
@@ -28,6 +28,10 @@ pub struct RecoverArgs {
     #[arg(long, value_name = "SIDE", value_delimiter = ',')]
     keep: Vec<String>,
 
+    /// Do not compact the kept side; only if no client of the other side will connect to it
+    #[arg(long, requires = "keep", conflicts_with = "from")]
+    keep_history: bool,
+
     /// Restore a lost cluster from the members' --backup-url; --keep then takes a timeline of that backup
     #[arg(long, value_name = "URL", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     from: Option<String>,
@@ -41,8 +45,11 @@ impl RecoverArgs {
             return Err(CliError::usage("this command recovers all keyspaces; omit --keyspace"));
         }
         let client = context.without_keyspace().for_outages().client().await?;
-        let plan =
-            client.plan_recovery_from(self.from.as_deref().unwrap_or_default(), &self.keep).await.map_err(failure)?;
+        let mut request = RecoverRequest::default();
+        request.keep = self.keep;
+        request.keep_history = self.keep_history;
+        request.from_url = self.from.clone().unwrap_or_default();
+        let plan = client.plan_recovery_with(request).await.map_err(failure)?;
         let executes = !self.dry_run && plan.has_work();
         let planned = plan.details().clone();
         let description = describe_plan(&planned, self.from.is_some());
@@ -97,6 +104,7 @@ fn to_json(response: &RecoverResponse, dry_run: bool) -> Value {
             "name": keyspace.name,
             "obstacle": Some(&keyspace.obstacle).filter(|obstacle| !obstacle.is_empty()),
             "source": keyspace.source,
+            "keeps_history": keyspace.keeps_history,
             "is_from_backup": keyspace.is_from_backup,
             "revision": keyspace.revision,
             "keys": keyspace.keys,

@@ -71,7 +71,8 @@ impl Coordinator {
         if request.dry_run {
             return Ok(plan.response);
         }
-        if plan.survivor.is_none() && plan.choices.is_empty() {
+        let changes_catalog = !plan.choices.is_empty() || !plan.dismissed_replica_ids.is_empty();
+        if plan.survivor.is_none() && !changes_catalog {
             self.archive.retire_restored(&mut plan.response).await;
             return Ok(plan.response);
         }
@@ -98,8 +99,9 @@ impl Coordinator {
         let newest = &picture.views[plan.newest];
         let answered = relatives.into_iter().filter(|view| view.has_answered);
         let (members, outsiders): (Vec<_>, Vec<_>) = answered.partition(|view| newest.includes(view));
-        if !plan.choices.is_empty() {
-            self.submit_choices(&members, SurvivorChoices { choices: plan.choices }).await?;
+        let choices = SurvivorChoices { choices: plan.choices, dismissed_replica_ids: plan.dismissed_replica_ids };
+        if choices != SurvivorChoices::default() {
+            self.submit_choices(&members, choices).await?;
         }
         self.wait_until_served(&members, &mut plan.response.keyspaces).await;
         if plan.ends_split_brain {
@@ -159,8 +161,11 @@ impl Coordinator {
         let remembered = relatives.iter().copied().filter(|view| !view.has_answered);
         let views: Vec<&View> = paused.iter().flatten().chain(remembered).collect();
         let order = fork_order(&views, planned, ends_split_brain, &plan.archive, self.env.wall_clock_ms());
-        let (survivor, order) = order
+        let (survivor, mut order) = order
             .ok_or_else(|| KeyspaceError::Placement("the survivor has just failed; run the command again".into()))?;
+        if plan.default_keeps_history() {
+            order.revision_bump = 0;
+        }
         self.step(survivor, Step::Fork(Box::new(order)), BULK_TIMEOUT).await.map(drop)
     }
 
@@ -229,7 +234,8 @@ fn recovered_revision(view: &View, entry: &KeyspaceRecovery) -> Option<i64> {
     let report = view.report.as_ref()?.replicas.iter().find(|report| report.id == replica.id)?;
     let highest = entry.sides.iter().map(|side| side.revision).fold(entry.revision, i64::max);
     let is_bumped = report.revision >= highest.saturating_add_unsigned(REVISION_BUMP);
-    (is_bumped && report.is_serving && replica.leader_id == view.member.id).then_some(report.revision)
+    ((is_bumped || entry.keeps_history) && report.is_serving && replica.leader_id == view.member.id)
+        .then_some(report.revision)
 }
 
 fn has_rejoined(view: &View) -> bool {

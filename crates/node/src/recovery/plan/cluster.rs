@@ -24,7 +24,7 @@ pub(in crate::recovery) fn plan(
     let (members, mut timelines): (Vec<_>, Vec<_>) = keep.iter().cloned().partition(is_member);
     // Which named keyspaces are split depends on the side that stays in the default keyspace.
     loop {
-        let keep = Keep { timelines: &timelines, now_ms };
+        let keep = Keep { timelines: &timelines, keeps_history: request.keep_history, now_ms };
         let mut plan = plan_keeping(picture, request, keep)?;
         let mut chosen = sides_of_members(&plan.response, &members);
         chosen.retain(|timeline| !timelines.contains(timeline));

@@ -1,7 +1,7 @@
 //! Plans the recovery of the default keyspace. Its survivor is the best intact replica of the side that stays.
 
 use super::quorum::{Need, check_quorum, possible_loss, survey};
-use super::split_brain::{CHOOSE_A_SIDE, Keep};
+use super::split_brain::{CANNOT_KEEP_HISTORY, CHOOSE_A_SIDE, Keep};
 use super::{Plan, new_entry};
 use crate::common::keyspace_kind::DEFAULT_KEYSPACE;
 use crate::fleet::KeyspaceError;
@@ -80,6 +80,12 @@ impl<'a> DefaultPlanner<'a> {
             plan.block(entry, NO_INTACT_COPY);
             return Ok(DefaultOutcome::Blocked);
         };
+        let has_every_write = self.kin.is_serving(kept) && self.has_intact_majority(kept);
+        if self.keep.keeps_history && !has_every_write {
+            plan.block(entry, CANNOT_KEEP_HISTORY);
+            return Ok(DefaultOutcome::Blocked);
+        }
+        entry.keeps_history = has_every_write && (self.keep.keeps_history || self.kin.has_compacted_past_rivals(kept));
         self.set_source(&mut entry, survivor);
         let views = &self.picture.views;
         let losers = self.sides.iter().filter(|side| *side != kept).flatten().map(|position| &views[*position]);
@@ -92,6 +98,15 @@ impl<'a> DefaultPlanner<'a> {
         plan.survivor = Some(survivor);
         plan.response.keyspaces.push(entry);
         Ok(DefaultOutcome::Kept(kept))
+    }
+
+    /// Whether a majority of the voters on `side` respond with their data, so that one of them has every committed entry.
+    fn has_intact_majority(&self, side: &Side) -> bool {
+        let views = &self.picture.views;
+        let intact = || side.iter().map(|position| &views[*position]).filter(|view| view.is_intact());
+        let voters = || views[newest_of(self.picture, side)].raft_members.iter().filter(|member| member.voter);
+        let responding = voters().filter(|voter| intact().any(|view| view.member.id == voter.id.get()));
+        responding.count() > voters().count() / 2
     }
 
     fn best_intact(&self, side: &Side) -> Option<usize> {

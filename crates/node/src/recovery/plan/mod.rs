@@ -30,6 +30,8 @@ pub(super) struct Plan {
     /// The position of the view with the catalog that the cluster continues with.
     pub newest: usize,
     pub choices: Vec<SurvivorChoice>,
+    /// The listed replicas that named keyspaces replace without a recovery.
+    pub dismissed_replica_ids: Vec<u32>,
     /// Whether an operator has chosen between timelines.
     pub ends_split_brain: bool,
     /// Whether a keyspace may be about to lose or to elect its leader, so that a later picture would differ.
@@ -69,6 +71,11 @@ impl Plan {
         entry.obstacle = obstacle.into();
         entry.warnings.clear();
         self.response.keyspaces.push(entry);
+    }
+
+    /// Whether the default keyspace's new timeline continues at the next revision.
+    pub fn default_keeps_history(&self) -> bool {
+        self.survivor.is_some() && self.response.keyspaces.first().is_some_and(|default| default.keeps_history)
     }
 
     /// Adds what depends on the final choice of sources.

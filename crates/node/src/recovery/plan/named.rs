@@ -1,8 +1,8 @@
 //! Plans the recovery of a named keyspace. Its survivor is always a replica that the surviving catalog lists.
 
 use super::default::DefaultOutcome;
-use super::quorum::{Need, check_quorum, possible_loss};
-use super::split_brain::{CHOOSE_A_SIDE, Keep};
+use super::quorum::{Need, check_quorum, is_majority, possible_loss, voters};
+use super::split_brain::{CANNOT_KEEP_HISTORY, CHOOSE_A_SIDE, Keep};
 use super::{Plan, first_revision, new_entry, survivor_choice};
 use crate::fleet::KeyspaceError;
 use crate::fleet::survey::Survey;
@@ -39,7 +39,7 @@ impl NamedPlanner<'_> {
             return Ok(());
         }
         match need {
-            Need::Nothing => {}
+            Need::Nothing => plan.response.keyspaces.extend(entry.keeps_history.then_some(entry)),
             Need::Blocked(obstacle) => self.block(plan, record, entry, obstacle),
             Need::Recovery(survivor) => self.recover(plan, record, &kin, entry, &survivor),
         }
@@ -59,6 +59,12 @@ impl NamedPlanner<'_> {
                 return Ok(Need::Blocked(CHOOSE_A_SIDE.into()));
             };
             plan.ends_split_brain = true;
+            if self.dismiss_rivals(plan, record, kin, kept, entry) {
+                return Ok(Need::Nothing);
+            }
+            if self.keep.keeps_history {
+                return Ok(Need::Blocked(CANNOT_KEEP_HISTORY.into()));
+            }
             let Some(survivor) = self.best_listed(record, kin, kept) else {
                 return Ok(Need::Blocked(NO_LISTED_REPLICA.into()));
             };
@@ -73,6 +79,45 @@ impl NamedPlanner<'_> {
             return Ok(Need::Recovery(survivor));
         }
         Ok(check_quorum(plan, record, self.survey))
+    }
+
+    /// Lets the `kept` side go on as it is, if the catalog can drop its rivals and no watcher has to start again.
+    fn dismiss_rivals(
+        &self,
+        plan: &mut Plan,
+        record: &KeyspaceRecord,
+        kin: &Kin,
+        kept: &Side,
+        entry: &mut KeyspaceRecovery,
+    ) -> bool {
+        let listed_id = |position: usize| {
+            let (holder, replica) = kin.holders[position];
+            let is_listed = record.replicas.iter().any(|listed| listed.id == replica.id);
+            (is_listed && holder.standing.cluster_id == self.newest.standing.cluster_id).then_some(replica.id)
+        };
+        let stays = |position: &usize| {
+            let (holder, replica) = kin.holders[*position];
+            holder.has_answered && self.newest.includes(holder) && !self.newest.has_given_up(replica)
+        };
+        let staying: Vec<u32> = kept.iter().copied().filter(stays).filter_map(listed_id).collect();
+        let has_quorum = is_majority(voters(record).filter(|voter| staying.contains(&voter.id)).count(), record);
+        let dismissed: Vec<u32> = kin.rivals_of(kept).filter_map(listed_id).collect();
+        let is_wanted = self.keep.keeps_history || kin.has_compacted_past_rivals(kept);
+        // A rival that is not listed leaves once its member has taken the kept side's catalog.
+        let ends_rivalry = match self.default {
+            DefaultOutcome::Kept(_) => true,
+            DefaultOutcome::OneTimeline(_) => !dismissed.is_empty(),
+            DefaultOutcome::Blocked => false,
+        };
+        entry.keeps_history = is_wanted && ends_rivalry && has_quorum && kin.is_serving(kept);
+        if entry.keeps_history {
+            let (holder, replica) = kin.holders[kept[0]];
+            entry.source.clone_from(&holder.member.name);
+            entry.revision = kin.family.replicas[kept[0]].standing.revision;
+            entry.keys = replica.keys;
+            plan.dismissed_replica_ids.extend(dismissed);
+        }
+        entry.keeps_history
     }
 
     /// The operator's choice for the default keyspace also decides here, if those members hold exactly one side.

@@ -123,11 +123,11 @@ fn is_majority_running(record: &KeyspaceRecord, survey: &Survey) -> bool {
     is_majority(voters(record).filter(|voter| survey.condition(voter) == Condition::Running).count(), record)
 }
 
-fn is_majority(count: usize, record: &KeyspaceRecord) -> bool {
+pub(super) fn is_majority(count: usize, record: &KeyspaceRecord) -> bool {
     count > voters(record).count() / 2
 }
 
-fn voters(record: &KeyspaceRecord) -> impl Iterator<Item = &Replica> {
+pub(super) fn voters(record: &KeyspaceRecord) -> impl Iterator<Item = &Replica> {
     record.replicas.iter().filter(|replica| !replica.is_joining && replica.state() != ReplicaState::Retired)
 }
 

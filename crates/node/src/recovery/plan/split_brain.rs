@@ -9,10 +9,15 @@ use quorate_proto::quorate_v1::{KeyspaceRecovery, TimelineSide};
 /// The obstacle of a keyspace for which no side was chosen.
 pub(super) const CHOOSE_A_SIDE: &str = "it has a split brain; choose the side to keep with --keep MEMBER";
 
+/// The obstacle of a keyspace for which `--keep-history` could make a client see a revision twice.
+pub(super) const CANNOT_KEEP_HISTORY: &str = "only a side that serves, and of which a majority responds, can keep its history; run the command without --keep-history";
+
 /// The timelines that the operator has named.
 #[derive(Clone, Copy)]
 pub(super) struct Keep<'a> {
     pub timelines: &'a [String],
+    /// Whether the operator has said that no client of the other sides will connect to these.
+    pub keeps_history: bool,
     /// For the ages in the sides' descriptions.
     pub now_ms: u64,
 }

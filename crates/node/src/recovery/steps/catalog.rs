@@ -11,17 +11,20 @@ use crate::fleet::settings::invalid;
 use crate::fleet::{Fleet, KeyspaceError};
 use crate::released;
 use quorate_core::{MemberId, Revision};
-use quorate_proto::fleet_v1::{self as pb, KeyspaceRecord, LogPosition, Replica, ReplicaState, SurvivorChoice};
+use quorate_proto::fleet_v1::{
+    self as pb, KeyspaceRecord, LogPosition, Replica, ReplicaState, SurvivorChoice, SurvivorChoices,
+};
 use quorate_storage::{REVISION_BUMP, bump_amount};
 use std::sync::Arc;
 
 /// Returns the log index of the change. Leader of the default keyspace only.
 pub(in crate::recovery) async fn record_survivors(
     fleet: &Fleet,
-    choices: &[SurvivorChoice],
+    survivors: &SurvivorChoices,
 ) -> Result<u64, KeyspaceError> {
     let edited = fleet.catalog.edit(|edit| {
-        for choice in choices {
+        dismiss(edit, &survivors.dismissed_replica_ids);
+        for choice in &survivors.choices {
             let (record, survivor) = with_survivor(edit, choice)?;
             let holder = record.replicas.iter().find(|replica| replica.id == survivor);
             let names = membership::published_attributes(&fleet.cluster().state.store);
@@ -41,6 +44,20 @@ pub(in crate::recovery) async fn record_survivors(
         Ok(())
     });
     edited.await.inspect(|_| fleet.edited.notify_one())
+}
+
+/// Has the reconciler take these replicas out of their groups. No other replica contains them, so they go to the trash.
+fn dismiss(edit: &mut CatalogEdit, replica_ids: &[u32]) {
+    let is_dismissed = |replica: &Replica| replica_ids.contains(&replica.id);
+    let base = edit.base;
+    for record in base.keyspaces().filter(|record| record.replicas.iter().any(is_dismissed)) {
+        tracing::warn!(keyspace = record.name, "replacing the replicas that lost a split brain");
+        let mut record = KeyspaceRecord::clone(record);
+        for replica in record.replicas.iter_mut().filter(|replica| is_dismissed(replica)) {
+            replica.set_state(ReplicaState::Retired);
+        }
+        edit.put(&record);
+    }
 }
 
 /// The keyspace's record and the ID of its survivor. Adds either if it is to come from the archive.

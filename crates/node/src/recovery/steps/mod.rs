@@ -58,7 +58,7 @@ impl Steps {
                 }
                 Step::Resume(survivor) => self.participant.end_pause(survivor).await,
                 Step::Fork(order) => Box::pin(self.participant.fork(*order)).await?,
-                Step::Survivors(survivors) => _ = Box::pin(record_survivors(&self.fleet, &survivors.choices)).await?,
+                Step::Survivors(survivors) => _ = Box::pin(record_survivors(&self.fleet, &survivors)).await?,
                 Step::Fetch(request) => response.fetched = Box::pin(self.fleet.archive.fetch(&request)).await?,
                 Step::ListTrash(_) => {
                     let stored = blocking(|| stored_replica_ids(&self.fleet.config, self.fleet.env().as_ref()))?;

@@ -83,6 +83,7 @@ impl OwnView {
             is_held: lineage.is_held(),
             keys: if is_detailed { group.state.store.metrics().keys } else { 0 },
             leader_id: leader.map_or(0, MemberId::get),
+            compacted: group.state.store.compacted().get(),
         })
     }
 

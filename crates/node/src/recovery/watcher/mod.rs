@@ -151,18 +151,15 @@ impl Watcher {
             let is_current =
                 |view: &&View| view.standing.applied.is_some_and(|applied| applied.term == role.term.get());
             let Some(view) = picture.views.iter().find(is_member).filter(is_current) else { return Ok(()) };
-            let History { root, forks, .. } = history::of(&view.standing).clone();
-            history::apply_stamp(
-                &mut known,
-                Stamp { nonce: 0, history: Some(History { root, forks, terms: Vec::new() }) },
-                Default::default(),
-            );
+            let stamp = Stamp { history: view.standing.history.clone(), ..Stamp::default() };
+            history::apply_stamp(&mut known, stamp, Default::default());
         }
         if known.root == 0 {
             known.root = self.fleet.env().random_u64().max(1);
         }
         // The next round repeats a proposal that fails.
-        cluster.raft.propose(raft::stamp_body(&Stamp { nonce: 0, history: Some(known) }), role.term, drop).await;
+        let stamp = Stamp { history: Some(known), ..Stamp::default() };
+        cluster.raft.propose(raft::stamp_body(&stamp), role.term, drop).await;
         Ok(())
     }
 }

@@ -17,6 +17,7 @@ mod slow {
     mod hung_disk;
     mod incidents;
     mod recovery;
+    mod rivals;
 }
 
 use super::fleet::Fleet;

@@ -120,6 +120,8 @@ fn describe(situation: &Situation) -> String {
             bump_amount(Revision::ZERO, choice.revision_bump)
         ));
     }
+    let dismissed = plan.dismissed_replica_ids.iter().map(|id| situation::holder_of(*id));
+    lines.extend(dismissed.map(|holder| format!("the replica on {holder} is replaced")));
     if newest.catalog.keyspaces().len() > 0 {
         lines.push(format!("the catalog is that of {}", newest.member.name));
     }
@@ -140,6 +142,7 @@ fn describe_entry(entry: &KeyspaceRecovery) -> Vec<String> {
     } else {
         format!("{name}: blocked: {obstacle}")
     }];
+    lines.extend(entry.keeps_history.then(|| "  keeps its history".into()));
     for side in &entry.sides {
         let kept = if side.is_kept { ", kept" } else { "" };
         lines.push(format!("  timeline {} on {}{kept}", side.timeline, side.members.join(", ")));

@@ -8,6 +8,7 @@
 //! | `a/orders` | That member's replica of a named keyspace. A missing one is still starting |
 //! | `keep f1` | `--keep` |
 //! | `serving orders` | The caller has seen that keyspace serving on other members |
+//! | `keep-history` | `--keep-history` |
 //! | `clock 60000` | The milliseconds since the revision clock began, instead of none |
 //!
 //! A keyspace can be `unready`, or `recovered=a@20`: from the replica on `a`, as a group that starts after entry 20.
@@ -22,6 +23,7 @@
 //! | `interrupted` | It has not reached the start of that timeline |
 //! | `root=e0` | It belongs to another database |
 //! | `leader=a` | It hears from that leader, or leads |
+//! | `compacted=20` | Its oldest readable revision |
 //! | `held` | It is kept out of service |
 //! | `damaged`, `failed` | It has stopped. A damaged one can still be read |
 //! | `catalog-only` | It has no keys of the default keyspace |
@@ -67,6 +69,7 @@ impl Situation {
                 "keyspace" => cluster.put_keyspace(words[1], &words[2..]),
                 "keep" => situation.request.keep.extend(words[1..].iter().map(ToString::to_string)),
                 "serving" => situation.request.serving_elsewhere.push(words[1].into()),
+                "keep-history" => situation.request.keep_history = true,
                 "clock" => situation.now_ms = REVISION_CLOCK_EPOCH_MS + words[1].parse::<u64>().unwrap(),
                 name => match name.split_once('/') {
                     None => views.push(cluster.view(name, &words[1..])),
@@ -215,6 +218,7 @@ fn replica(cluster_id: u64, member: u64, words: &[&str]) -> (ReplicaView, Replic
             ["interrupted"] => history.forks.last_mut().unwrap().start = position(u64::MAX),
             ["root", id] => history.root = hex(id),
             ["leader", name] => view.leader_id = member_id(name),
+            ["compacted", revision] => view.compacted = revision.parse().unwrap(),
             ["held"] => view.is_held = true,
             [failure @ ("damaged" | "failed")] => report.failure = failure.into(),
             ["catalog-only"] => is_catalog_only = true,

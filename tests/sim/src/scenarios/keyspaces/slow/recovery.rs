@@ -6,41 +6,54 @@ use crate::scenarios::fleet::Fleet;
 use crate::scenarios::keyspaces::scripted::{assert_value, put, start, wait_for_leader_of};
 use crate::scenarios::keyspaces::settings;
 use quorate_node::{
-    DEFAULT_KEYSPACE, Keyring, KeyspaceError, KeyspaceRestore, MasterKey, RecoverRequest, RecoverResponse, TrashEntry,
+    DEFAULT_KEYSPACE, Keyring, KeyspaceError, KeyspaceRecovery, KeyspaceRestore, MasterKey, RecoverRequest,
+    RecoverResponse, TrashEntry,
 };
 use std::time::Duration;
 
 const SETTLE: Duration = Duration::from_secs(4);
 
-fn request(keep: Vec<String>, dry_run: bool) -> RecoverRequest {
+pub(super) fn request(keep: Vec<String>, dry_run: bool) -> RecoverRequest {
     let mut request = RecoverRequest::default();
     request.keep = keep;
     request.dry_run = dry_run;
     request
 }
 
-fn recover(fleet: &mut Fleet, via: usize, request: RecoverRequest) -> Result<RecoverResponse, KeyspaceError> {
+pub(super) fn recover(
+    fleet: &mut Fleet,
+    via: usize,
+    request: RecoverRequest,
+) -> Result<RecoverResponse, KeyspaceError> {
     fleet.cluster.call(via, |node| async move { node.recover(request).await })
 }
 
 /// Returns each keyspace that was recovered, with its source.
 #[track_caller]
-fn recover_all(fleet: &mut Fleet, via: usize, keep: Vec<String>) -> Vec<String> {
+pub(super) fn recover_all(fleet: &mut Fleet, via: usize, keep: Vec<String>) -> Vec<String> {
     let response = recover(fleet, via, request(keep, false)).unwrap();
-    assert!(response.keyspaces.iter().all(|entry| entry.new_revision > entry.revision), "{response:#?}");
+    let serves = |entry: &KeyspaceRecovery| entry.new_revision >= entry.revision + i64::from(!entry.keeps_history);
+    assert!(response.keyspaces.iter().all(serves), "{response:#?}");
     response.keyspaces.iter().map(|entry| format!("{} from {}", entry.name, entry.source)).collect()
 }
 
 /// Ends every split brain in favour of the side that `member` is on.
 #[track_caller]
 pub(super) fn keep_side_of(fleet: &mut Fleet, via: usize, member: &str) {
+    let keep = sides_of(fleet, via, member);
+    recover_all(fleet, via, keep.clone());
+    assert_eq!(recover_all(fleet, via, keep), [""; 0], "repeating the command changes nothing");
+}
+
+/// The names of the sides that `member` is on.
+#[track_caller]
+pub(super) fn sides_of(fleet: &mut Fleet, via: usize, member: &str) -> Vec<String> {
     let plan = recover(fleet, via, request(Vec::new(), true)).unwrap();
     let sides = plan.keyspaces.iter().flat_map(|entry| &entry.sides);
     let keep: Vec<_> =
         sides.filter(|side| side.members.iter().any(|name| name == member)).map(|side| side.timeline.clone()).collect();
     assert!(!keep.is_empty(), "{plan:#?}");
-    recover_all(fleet, via, keep.clone());
-    assert_eq!(recover_all(fleet, via, keep), [""; 0], "repeating the command changes nothing");
+    keep
 }
 
 pub(super) fn trash(fleet: &mut Fleet) -> Vec<TrashEntry> {
@@ -83,7 +96,7 @@ fn put_via(fleet: &mut Fleet, machine: usize, value: &'static str) {
     fleet.cluster.call(machine, move |node| async move { node.keyspace().put("k", value).await }).unwrap();
 }
 
-fn restart(fleet: &mut Fleet, machines: &[usize]) {
+pub(super) fn restart(fleet: &mut Fleet, machines: &[usize]) {
     kill(fleet, machines);
     machines.iter().for_each(|machine| fleet.cluster.machines[*machine].config_mut().force_new_cluster = false);
     fleet.boot(machines);

@@ -1,0 +1,146 @@
+//! Ordinary events that bring two histories together. None may stop a cluster that clients are using.
+
+use super::incidents::{kill, three_members};
+use super::recovery::{assert_in_trash, out_of_service, recover, recover_all, request, restart, sides_of};
+use crate::scenarios::fleet::Fleet;
+use crate::scenarios::keyspaces::scripted::{assert_value, holders, put, wait_for_leader_of};
+use crate::scenarios::keyspaces::settings;
+use quorate_core::{KeyRange, LeaseId, Put, RangeRequest, Revision};
+use quorate_node::{DEFAULT_KEYSPACE, Node};
+use std::time::Duration;
+
+const KEYSPACES: [&str; 2] = [DEFAULT_KEYSPACE, "t"];
+
+/// Long enough for every member to have asked every other.
+const CONTACT: Duration = Duration::from_secs(8);
+
+const LEASE_SECONDS: u64 = 6;
+
+#[track_caller]
+fn call_via<F>(
+    fleet: &mut Fleet,
+    machine: usize,
+    keyspace: &str,
+    job: impl FnOnce(Node) -> F + Send + 'static,
+) -> F::Output
+where
+    F: Future<Output: Send> + Send + 'static,
+{
+    let (_, replica) = fleet.eventually(|fleet| {
+        let replica = fleet.serving(keyspace).into_iter().find(|(holder, _)| *holder == machine);
+        replica.ok_or(format!("m{machine} does not serve {keyspace}"))
+    });
+    fleet.cluster.call(machine, |_| job(replica))
+}
+
+#[track_caller]
+fn put_via(fleet: &mut Fleet, machine: usize, keyspace: &str, value: &'static str) -> Revision {
+    let put = Put { key: "k".into(), value: value.into(), ..Put::default() };
+    call_via(fleet, machine, keyspace, |replica| async move { replica.put(put).await }).unwrap().header.revision
+}
+
+/// Recovers m0, and boots m1 and m2 without a link to it. A lease of each keyspace expires on both sides.
+fn recover_beside_a_returning_site() -> Fleet {
+    let mut fleet = three_members();
+    for keyspace in KEYSPACES {
+        put_via(&mut fleet, 0, keyspace, "before");
+        call_via(&mut fleet, 0, keyspace, |replica| async move {
+            let lease = LeaseId::new(7);
+            replica.lease_grant(lease, LEASE_SECONDS as i64).await.unwrap();
+            replica.put(Put { key: "lock".into(), lease, ..Put::default() }).await.unwrap();
+        });
+    }
+    kill(&mut fleet, &[1, 2]);
+    recover_all(&mut fleet, 0, Vec::new());
+    fleet.cluster.partition(&[0]);
+    fleet.boot(&[1, 2]);
+    fleet.run_for(Duration::from_secs(LEASE_SECONDS * 2));
+    fleet
+}
+
+#[track_caller]
+fn assert_serving_after_contact(fleet: &mut Fleet, expected: &[usize]) {
+    fleet.cluster.partition(&[]);
+    fleet.run_for(CONTACT);
+    assert_eq!(out_of_service(fleet), Vec::from_iter((0..3).filter(|machine| !expected.contains(machine))));
+    assert_eq!(holders(fleet, "t"), expected);
+}
+
+/// Keeps the side of `machine`, and checks that no revision was skipped or compacted.
+#[track_caller]
+fn keep_with_history(fleet: &mut Fleet, machine: usize, keep_history: bool) {
+    let revisions = KEYSPACES.map(|keyspace| {
+        let old = put_via(fleet, machine, keyspace, "old");
+        (keyspace, old, put_via(fleet, machine, keyspace, "kept"))
+    });
+    let mut keep = request(sides_of(fleet, machine, &format!("m{machine}")), false);
+    keep.keep_history = keep_history;
+    let response = recover(fleet, machine, keep.clone()).unwrap();
+    assert!(response.keyspaces.iter().all(|entry| entry.keeps_history && entry.new_revision > 0), "{response:#?}");
+    fleet.wait_voters(&[0, 1, 2]);
+    fleet.wait_healthy();
+    assert_eq!(recover(fleet, machine, keep).unwrap().keyspaces, [], "repeating the command changes nothing");
+    for (keyspace, old, kept) in revisions {
+        for member in 0..3 {
+            let past = RangeRequest { revision: old, ..RangeRequest::new(KeyRange::Single("k".into())) };
+            let read = call_via(fleet, member, keyspace, |replica| async move { replica.range(past).await }).unwrap();
+            assert_eq!((read.header.revision, &read.body.kvs[0].value[..]), (kept, &b"old"[..]), "{keyspace}");
+        }
+    }
+}
+
+#[test]
+fn a_site_where_only_leases_expired_yields_to_a_recovery_and_is_dismissed_without_a_compaction() {
+    let mut fleet = recover_beside_a_returning_site();
+    assert_serving_after_contact(&mut fleet, &[0]);
+    keep_with_history(&mut fleet, 0, false);
+}
+
+#[test]
+fn a_recovery_that_no_client_used_yields_to_a_tenant_that_has_restarted_since_its_last_write() {
+    let mut fleet = recover_beside_a_returning_site();
+    put_via(&mut fleet, 1, "t", "in use");
+    restart(&mut fleet, &[1, 2]);
+    assert_serving_after_contact(&mut fleet, &[1, 2]);
+    assert_value(&mut fleet, "t", "in use");
+}
+
+#[test]
+fn an_abandoned_recovery_is_dismissed_without_a_compaction_if_the_operator_says_so() {
+    let mut fleet = three_members();
+    kill(&mut fleet, &[0, 1]);
+    recover_all(&mut fleet, 2, Vec::new());
+    KEYSPACES.into_iter().for_each(|keyspace| put(&mut fleet, keyspace, "abandoned"));
+    kill(&mut fleet, &[2]);
+    restart(&mut fleet, &[0, 1]);
+    KEYSPACES.into_iter().for_each(|keyspace| put(&mut fleet, keyspace, "in use"));
+    restart(&mut fleet, &[2]);
+    keep_with_history(&mut fleet, 0, true);
+    KEYSPACES.into_iter().for_each(|keyspace| assert_in_trash(&mut fleet, keyspace, "abandoned"));
+}
+
+#[test]
+fn machines_that_go_back_to_different_moments_continue_from_the_latest() {
+    let mut fleet = three_members();
+    fleet.create_keyspace("u", settings(3, ""));
+    fleet.wait_healthy();
+    let keyspaces = [DEFAULT_KEYSPACE, "t", "u"];
+    let disks = [0, 1, 2].map(|machine| {
+        keyspaces.into_iter().for_each(|keyspace| put(&mut fleet, keyspace, &format!("before the copy of m{machine}")));
+        // The engine is flushed a second after the last write.
+        fleet.run_for(Duration::from_secs(2));
+        fleet.cluster.machines[machine].disk.copy()
+    });
+    kill(&mut fleet, &[0, 1, 2]);
+    for (machine, disk) in disks.into_iter().enumerate() {
+        fleet.cluster.machines[machine].disk = disk;
+    }
+    fleet.boot(&[0, 1]);
+    fleet.run_for(Duration::from_millis(1500));
+    fleet.boot(&[2]);
+    fleet.wait_healthy();
+    for keyspace in keyspaces {
+        wait_for_leader_of(&mut fleet, keyspace);
+        assert_value(&mut fleet, keyspace, "before the copy of m2");
+    }
+}
