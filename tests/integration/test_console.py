@@ -273,7 +273,7 @@ def test_history_shows_diffs_and_reverts_to_a_version(page, member):
     assert get(member, "config") == b'{"name": "a", "replicas": 3}'
 
 
-def test_a_revert_is_previewed_leaves_later_changes_alone_and_is_undone(page, member):
+def test_a_revert_is_previewed_writes_all_keys_or_none_and_is_undone(page, member):
     deleted = f"app/{MARKUP}".encode() + b"\xff"
     for key in ("app/changed", deleted, "app/raced", "app/recreated"):
         put(member, key, "old")
@@ -295,6 +295,14 @@ def test_a_revert_is_previewed_leaves_later_changes_alone_and_is_undone(page, me
         expect(page.get_by_role("alert")).to_contain_text(error)
     visit(page, member, "history/app/leased")
     link(page, "Revert prefix to before this").click()
+    expect(page.locator(".facts dd")).to_have_text([str(revision), "2", "2", "1", "3"])
+    expect(page.locator(".card:has-text('2 keys with a lease') a")).to_have_text(["app/ending", "app/leased"])
+    expect(page.get_by_text(re.compile(r"Keyspace default of cluster \w+ goes back to .* ago"))).to_be_visible()
+    page.get_by_label("Or revision").fill("2")
+    expect(button(page, "Revert 5 keys")).to_have_count(0)
+    page.get_by_label("Or revision").fill(str(revision))
+    button(page, "Preview").click()
+    button(page, "Include leased keys").click()
     expect(page.locator(".facts dd")).to_have_text([str(revision), "4", "2", "1", "1"])
     expect(page.get_by_text("This revert is atomic")).to_be_visible()
     expect(page.locator("summary").first).to_contain_text(MARKUP)
@@ -309,15 +317,27 @@ def test_a_revert_is_previewed_leaves_later_changes_alone_and_is_undone(page, me
     last = put(member, "app/recreated", "theirs")
     before = contents(member)
     confirm_revert(page, "7 keys")
-    expect(page.get_by_text(f"Reverted 4 keys. To undo this, revert to revision {last}.")).to_be_visible()
+    expect(page.get_by_role("alert")).to_contain_text("Nothing was written")
     expect(page.locator(".card:has-text('Left alone: 2 keys') a")).to_have_text(["app/raced", "app/recreated"])
+    assert contents(member) == before
+
+    button(page, "Preview again").click()
     expect(page.locator(".card:has-text('Skipped: 2 keys') a")).to_have_text(["app/ended", "app/ending"])
+    button(page, "Include leased keys").click()
+    for key in ("app/raced", "app/recreated"):
+        page.get_by_text(key).click()
+        button(page, "Leave this key out").click()
+    confirm_revert(page, "4 keys")
+    expect(page.get_by_text(f"Reverted 4 keys. To undo this, revert to revision {last}.")).to_be_visible()
     reverted = {key: original[key] for key in (b"app/changed", deleted, b"app/leased")}
     assert contents(member) == reverted | {key: before[key] for key in (b"app/raced", b"app/recreated", b"app0")}
     link(page, "Undo").click()
+    button(page, "Include leased keys").click()
     revert(page, "4 keys")
     assert contents(member) == before
 
+    visit(page, member, f"revert/{revision}//app/")
+    expect(page.get_by_text("No key matches")).to_be_visible()
     visit(page, member, f"revert-key/{revision}/app/ended")
     button(page, "Preview the value only").click()
     revert(page, "1 key")
@@ -340,15 +360,28 @@ def test_a_revert_in_several_transactions_continues_after_an_interruption(page, 
     expect(page.get_by_role("alert")).to_contain_text("128 of 1,155 keys")
     page.unroute("**/kv/txn")
     button(page, "Preview the rest").click()
-    revert(page, "1,027 keys")
-    assert contents(member) == original
+    expect(button(page, "Revert 1,027 keys")).to_be_visible()
+    put(member, "jobs/0500", "theirs")
+    confirm_revert(page, "1,027 keys")
+    expect(page.get_by_text("Reverted 1,026 keys.")).to_be_visible()
+    assert contents(member) == original | {b"jobs/0500": (b64("theirs"), None)}
+
+
+def test_a_revert_that_exceeds_the_quota_writes_nothing(page, daemons, work):
+    member = Cluster(daemons, work, size=1, flags=lambda _: [*FLAGS, "--quota-backend-bytes=4000000"])
+    revisions = [put(member, f"large/{index}", "x" * 600_000) for index in range(4)]
+    member.cli("del", "large/", "--prefix")
+    visit(page, member, f"revert/{revisions[-1]}/large/")
+    confirm_revert(page, "4 keys")
+    expect(page.get_by_role("alert")).to_contain_text("raise its quota")
+    assert contents(member) == {}
 
 
 def test_a_revert_beyond_the_limit_shows_a_command_that_does_it(page, member):
     put(member, "kept", "v")
     put_many(member, [f"it's $HOME/é/{index}" for index in range(10_001)])
     visit(page, member, "revert/1/it's $HOME/")
-    expect(page.locator("pre")).to_have_text(r"quorate revert 'it'\''s $HOME/' --to-revision 1")
+    expect(page.locator("pre")).to_contain_text(r"quorate revert 'it'\''s $HOME/' --to-revision 1 --cluster-id ")
     visit(page, member, "revert/2/it's $HOME/é/")
     expect(page.locator("pre")).to_contain_text("--to-revision 2")
     arguments = page.locator("pre").inner_text().removeprefix("quorate")
@@ -414,7 +447,7 @@ def test_a_reader_can_preview_a_revert_but_neither_write_nor_locate_the_backup(p
     visit(page, member, f"revert-key/{revision}/mode")
     sign_in(page, "ann", "pw")
     confirm_revert(page, "1 key")
-    expect(page.get_by_role("alert")).to_contain_text("Permission denied. The revert stopped with 0 of 1")
+    expect(page.get_by_role("alert")).to_contain_text("Permission denied. Nothing was written.")
 
     for query in ("?keyspace=team-a", ""):
         page.goto(f"{member.endpoints[0]}/ui/{query}#/backup/")

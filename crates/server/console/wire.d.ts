@@ -120,6 +120,8 @@ interface Member {
   client_urls?: string[];
   report?: {
     zone?: string;
+    quota_used_bytes?: string;
+    quota_bytes?: string;
     reads?: LatencyBucket[];
     writes?: LatencyBucket[];
     backup?: BackupReport;

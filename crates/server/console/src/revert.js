@@ -1,8 +1,9 @@
 // Plans and writes a revert, as `quorate revert` does. It never overwrites a change that its plan has not seen.
 
 import { call, isDenied, keyspace } from "./api.js";
-import { fromWire, shellQuote } from "./bytes.js";
+import { fromWire, prefixRange, preview, shellQuote } from "./bytes.js";
 import { sleep } from "./dom.js";
+import { hexId, size } from "./format.js";
 
 /** The page holds the old and the current value of every key in a plan. */
 export const KEYS_MAX = 10_000;
@@ -12,6 +13,12 @@ export const BYTES_MAX = 32_000_000;
 const BATCH_KEYS_MAX = 128;
 const BATCH_BYTES_MAX = 2 ** 20;
 const FRAMING_BYTES_PER_KEY = 64;
+
+/** What a member charges against the quota for a put, in addition to its key and value. */
+const PUT_BYTES = 256;
+/** How far the leader's clock may be ahead of the browser's. */
+const CLOCK_SKEW_MS = 60_000;
+const NO_COMPACTION = "raise its quota or enlarge the disk, and do not compact, which discards the old values";
 
 const LEASE_LOOKUPS_MAX = 4;
 const REPLAY_POLL_MS = 250;
@@ -29,7 +36,13 @@ const REPLAY_POLL_MS = 250;
  * @property {boolean} [isFromArchive]
  */
 
-/** @typedef {Difference & {leaseEnded: KeyChange[]}} Plan `changes` leaves out the keys in `leaseEnded`. */
+/**
+ * @typedef {object} Skipped The keys that a plan's `changes` leave out.
+ * @property {KeyChange[]} leaseEnded
+ * @property {KeyChange[]} leased The others that had a lease then or have one now.
+ */
+
+/** @typedef {Difference & Skipped & {timeMs: number | null}} Plan `timeMs` is when the keyspace was at the point. */
 
 /**
  * @typedef {object} Outcome
@@ -44,7 +57,13 @@ const REPLAY_POLL_MS = 250;
 export const keyOf = ({ before, after }) => fromWire((before ?? after)?.key);
 
 /** @type {(kv: KeyValue | undefined) => number} */
-const valueBytes = (kv) => ((kv?.value?.length ?? 0) * 3) / 4;
+const valueBytes = (kv) => Math.floor(((kv?.value?.replace(/=+$/, "").length ?? 0) * 3) / 4);
+
+/** @type {(change: KeyChange) => number} As a member counts it. The guard repeats the key. */
+const requestBytes = (change) => 2 * keyOf(change).length + valueBytes(change.before);
+
+/** @type {(change: KeyChange) => boolean} */
+const isLeased = ({ before, after }) => Boolean(before?.lease ?? after?.lease);
 
 /** @type {(error: unknown) => string} */
 const messageOf = (error) => (error instanceof Error ? error.message : String(error));
@@ -52,8 +71,32 @@ const messageOf = (error) => (error instanceof Error ? error.message : String(er
 /** @type {(scope: Scope, point: Point, signal: AbortSignal, report: (replay: ReplayProgress) => void) => Promise<Plan>} */
 export async function planRevert(scope, point, signal, report) {
   const difference = await compare(scope, point, signal, report);
-  const [changes, leaseEnded] = await splitByLease(difference.changes, signal);
-  return { ...difference, changes, leaseEnded };
+  const [writable, leaseEnded] = await splitByLease(difference.changes, signal);
+  const [changes, leased] = [writable.filter((change) => !isLeased(change)), writable.filter(isLeased)];
+  const timeMs = "from_time_millis" in point ? Number(point.from_time_millis) : await timeOf(difference, signal);
+  return { ...difference, changes, leaseEnded, leased, timeMs };
+}
+
+/**
+ * Searches back for the write that followed the point.
+ * @type {(difference: Difference, signal: AbortSignal) => Promise<number | null>}
+ */
+async function timeOf({ fromRevision, revision }, signal) {
+  if (fromRevision === revision) return Date.now();
+  let [earlier, later, isKnown] = [0, Date.now() + CLOCK_SKEW_MS, false];
+  for (let step = CLOCK_SKEW_MS; later - earlier > (isKnown ? 1000 : 1); step *= 4) {
+    const ms = Math.max(Math.floor((earlier + later) / 2), later - step);
+    const found = BigInt((await call("quorate/revision-at", { time_millis: String(ms) }, { signal })).revision ?? 0);
+    if (found > BigInt(fromRevision)) later = ms;
+    else [earlier, isKnown] = [ms, found > 0n];
+  }
+  return isKnown ? earlier : null;
+}
+
+/** @type {(scope: Scope, signal: AbortSignal) => Promise<boolean>} */
+export async function hasKeys({ path, isPrefix }, signal) {
+  const range = isPrefix ? prefixRange(path) : { key: btoa(path) };
+  return (await call("kv/range", { ...range, keys_only: true, limit: "1" }, { signal })).kvs !== undefined;
 }
 
 /**
@@ -160,21 +203,76 @@ export function batches(changes) {
   return all;
 }
 
-/** @type {(plan: Plan, report: (doneKeys: number) => void) => Promise<Outcome>} Never rejects. */
+/**
+ * Rejects unless the quota, the request limit and the user's permissions allow every write. Changes nothing.
+ * @type {(changes: KeyChange[]) => Promise<void>}
+ */
+export async function checkRevert(changes) {
+  const puts = changes.filter(({ before }) => before);
+  // The space comes first, because even a probe raises the alarm if it exceeds the quota. Deletions always fit.
+  if (puts.length > 0) await checkRoom(changes);
+  for (const batch of batches(changes)) {
+    await probe(
+      batch.map((change) => operation({ ...change, before: change.before && { ...change.before, value: "" } })),
+    );
+  }
+  const largest = puts.toSorted((one, other) => requestBytes(one) - requestBytes(other)).at(-1);
+  if (!largest) return;
+  // The real request has the key three times.
+  const value = btoa("\0".repeat(requestBytes(largest)));
+  await probe([{ request_put: { key: btoa(keyOf(largest)), value } }]).catch((cause) => {
+    if (!/too large|larger than/.test(messageOf(cause))) throw cause;
+    const key = preview(keyOf(largest));
+    throw new Error(`${key} exceeds the members' --max-request-bytes; raise it, or leave the key out`, { cause });
+  });
+}
+
+/** @type {(changes: KeyChange[]) => Promise<void>} */
+async function checkRoom(changes) {
+  // An engine's pages are not full.
+  const needed = (changes.reduce((sum, change) => sum + PUT_BYTES + requestBytes(change), 0) * 9) / 8;
+  for (const { report } of (await call("quorate/overview", {})).members) {
+    const free = Math.max(0, Number(report?.quota_bytes) - Number(report?.quota_used_bytes ?? 0));
+    if (report?.quota_bytes && free <= needed) {
+      throw new Error(
+        `the revert needs about ${size(needed)}, but the keyspace has room for ${size(free)}; ${NO_COMPACTION}`,
+      );
+    }
+  }
+}
+
+/**
+ * A member validates and authorizes the failure branch of a transaction without conditions, but never executes it.
+ * @type {(failure: object[]) => Promise<unknown>}
+ */
+const probe = (failure) => call("kv/txn", { failure }).catch((error) => Promise.reject(withAdvice(error)));
+
+/** @type {(error: unknown) => unknown} */
+const withAdvice = (error) =>
+  messageOf(error).includes("space exceeded")
+    ? new Error(`the keyspace is full; ${NO_COMPACTION}`, { cause: error })
+    : error;
+
+/**
+ * Never rejects. A revert in one transaction writes every key or none.
+ * @type {(plan: Plan, report: (doneKeys: number) => void) => Promise<Outcome>}
+ */
 export async function applyRevert(plan, report) {
   /** @type {Outcome} */
   const outcome = { written: 0, conflicts: [], leaseEnded: [...plan.leaseEnded] };
+  const all = batches(plan.changes);
   let doneKeys = 0;
   try {
-    for (const batch of batches(plan.changes)) {
+    for (const batch of all) {
       const { header } = await call("kv/range", { key: btoa(keyOf(batch[0])), count_only: true });
       if (header.cluster_id !== plan.clusterId)
         throw new Error("another keyspace has taken this name since the preview");
-      for (let rest = batch; rest.length > 0;) rest = await attempt(rest, outcome);
+      let rest = await attempt(batch, outcome);
+      while (rest.length > 0 && all.length > 1) rest = await attempt(rest, outcome);
       report((doneKeys += batch.length));
     }
   } catch (error) {
-    outcome.error = error;
+    outcome.error = withAdvice(error);
   }
   return outcome;
 }
@@ -205,14 +303,20 @@ async function attempt(batch, outcome) {
   return batch.filter((change) => !conflicts.includes(change));
 }
 
+/** @type {(change: KeyChange) => object} */
+function operation(change) {
+  const [key, { before }] = [btoa(keyOf(change)), change];
+  return before
+    ? { request_put: { key, value: before.value, lease: before.lease } }
+    : { request_delete_range: { key } };
+}
+
 /** @type {(batch: KeyChange[]) => object} */
 function transaction(batch) {
   const keyed = batch.map((change) => ({ key: btoa(keyOf(change)), ...change }));
   return {
     compare: keyed.map(({ key, after }) => ({ key, target: "MOD", mod_revision: after?.mod_revision ?? "0" })),
-    success: keyed.map(({ key, before }) =>
-      before ? { request_put: { key, value: before.value, lease: before.lease } } : { request_delete_range: { key } },
-    ),
+    success: batch.map(operation),
     failure: keyed.map(({ key }) => ({ request_range: { key, keys_only: true } })),
   };
 }
@@ -220,10 +324,14 @@ function transaction(batch) {
 /** @type {(revision: string) => string} */
 export const revisionBefore = (revision) => String(BigInt(revision) - 1n);
 
-/** @type {(prefix: Bytes, revision: string) => string | null} Null if no command line can hold the prefix. */
-export function revertCommand(prefix, revision) {
+/** @type {(plan: Plan) => string} As the command line prints it. */
+export const clusterName = ({ clusterId }) => hexId(clusterId).replace(/^0+(?=.)/, "");
+
+/** @type {(prefix: Bytes, plan: Plan) => string | null} Null if no command line can hold the prefix. */
+export function revertCommand(prefix, plan) {
   if (prefix.includes("\0")) return null;
-  const options = `--to-revision ${revision}${keyspace && ` --keyspace ${shellQuote(keyspace)}`}`;
+  const target = `--cluster-id ${clusterName(plan)}${keyspace && ` --keyspace ${shellQuote(keyspace)}`}`;
+  const options = `--to-revision ${plan.fromRevision} ${target}`;
   const word = shellQuote(prefix);
   return prefix.startsWith("-") ? `quorate revert ${options} -- ${word}` : `quorate revert ${word} ${options}`;
 }

@@ -1,13 +1,15 @@
 // Previews and confirms the revert of a key or a prefix. The argument is `POINT/PATH`, where the point is a revision, a
 // time in UTC, or empty. Opening an address never writes.
 
+import { keyspace } from "../api.js";
 import { fromWire, preview } from "../bytes.js";
 import { diffViewer } from "../diff.js";
 import { action, badge, card, confirm, describe, empty, facts, field, fill, h, heading } from "../dom.js";
 import { loading, notice } from "../dom.js";
-import { count, dateTime, plural, size, timeZone } from "../format.js";
+import { count, dateTime, duration, plural, size, timeZone } from "../format.js";
 import { breadcrumbs, go, link } from "../navigation.js";
-import { applyRevert, batches, BYTES_MAX, keyOf, KEYS_MAX, planRevert, revertCommand } from "../revert.js";
+import { applyRevert, batches, BYTES_MAX, checkRevert, clusterName, hasKeys, keyOf, KEYS_MAX } from "../revert.js";
+import { planRevert, revertCommand } from "../revert.js";
 import { isJsonDocument, jsonError } from "../value.js";
 
 /** @import { Outcome, Plan, Point, Scope } from "../revert.js" */
@@ -25,14 +27,21 @@ const revertView = (isPrefix) => async (main, argument, signal) => {
   const [, text = "", path = ""] = /^([^/]*)\/?(.*)$/s.exec(argument) ?? [];
   const [scope, point, content] = [{ path, isPrefix }, parsePoint(text), h("div", { class: "page" })];
   const top = [heading(isPrefix ? "Revert prefix" : "Revert key"), breadcrumbs("keys", path)];
-  fill(main, ...top, pointForm(scope, point), content);
+  const form = pointForm(scope, point);
+  fill(main, ...top, form, content);
   if (!point) return;
+  // An edit outdates the preview and its button, even if they have yet to arrive. The outcome of a revert stays.
+  form.addEventListener("input", () => "written" in content.dataset || content.remove());
   fill(content, loading());
   const plan = await planRevert(scope, point, signal, ({ done_bytes, total_bytes }) =>
     fill(content, progress("Reading the backup", Number(done_bytes ?? 0), Number(total_bytes ?? 0))),
   );
-  if (plan.isTooLarge) fill(content, tooLarge(path, plan));
-  else showPlan(content, scope, plan);
+  if (plan.isTooLarge) return fill(content, tooLarge(path, plan));
+  if (plan.changes.length + plan.leaseEnded.length + plan.leased.length > 0) return showPlan(content, scope, plan);
+  const reason = (await hasKeys(scope, signal))
+    ? `There is no difference from revision ${count(plan.fromRevision)}.`
+    : "No key matches, now or at that point. Check the keyspace, and whether the keys begin with a slash.";
+  fill(content, empty("Nothing to revert", reason));
 };
 
 export const [revertPrefixView, revertKeyView] = [revertView(true), revertView(false)];
@@ -86,8 +95,8 @@ function progress(label, done, total) {
 }
 
 /** @type {(prefix: Bytes, plan: Plan) => HTMLElement} */
-function tooLarge(prefix, { fromRevision }) {
-  const command = revertCommand(prefix, fromRevision);
+function tooLarge(prefix, plan) {
+  const command = revertCommand(prefix, plan);
   const limit = `The console reverts up to ${plural(KEYS_MAX, "key")} and ${size(BYTES_MAX)}.`;
   return card(
     "Too large for the console",
@@ -96,12 +105,16 @@ function tooLarge(prefix, { fromRevision }) {
   );
 }
 
-/** @type {(content: HTMLElement, scope: Scope, plan: Plan) => void} */
-function showPlan(content, scope, plan) {
-  const { changes, leaseEnded, fromRevision, isFromArchive } = plan;
-  if (changes.length + leaseEnded.length === 0) {
-    return fill(content, empty("Nothing to revert", `There is no difference from revision ${count(fromRevision)}.`));
-  }
+/** @type {(plan: Plan) => string} */
+function whereAndWhen(plan) {
+  const { timeMs } = plan;
+  const when = timeMs ? `${dateTime(timeMs)}, ${duration((Date.now() - timeMs) / 1000)} ago` : "an unknown time";
+  return `Keyspace ${keyspace || "default"} of cluster ${clusterName(plan)} goes back to ${when}.`;
+}
+
+/** @type {(content: HTMLElement, scope: Scope, plan: Plan, leftOut?: KeyChange[]) => void} */
+function showPlan(content, scope, plan, leftOut = []) {
+  const { changes, leaseEnded, leased, fromRevision, isFromArchive } = plan;
   const created = changes.filter(({ after }) => !after).length;
   const deleted = changes.filter(({ before }) => !before).length;
   const changed = changes.length - created - deleted;
@@ -109,29 +122,47 @@ function showPlan(content, scope, plan) {
   const transactions = batches(changes).length;
   const atomicity =
     transactions > 1
-      ? `This revert is not atomic: it takes ${transactions} transactions, and clients can see the states in between.`
-      : "This revert is atomic: it takes one transaction.";
+      ? `This revert is not atomic: it takes ${transactions} transactions, and clients can see the states in between. ` +
+        "A key that changes after this preview is left alone."
+      : "This revert is atomic: if one of its keys changes after this preview, it writes nothing.";
   const revert = action(problems, async () => {
-    const details = `This creates ${count(created)}, changes ${count(changed)} and deletes ${count(deleted)}. `;
+    const details = `${whereAndWhen(plan)} This creates ${count(created)}, changes ${count(changed)} and deletes ${count(deleted)}. `;
     const warning = changes.some(breaksJson) && h("strong", {}, " It replaces valid JSON with a value that is not.");
-    if (await confirm(`${label}?`, "Revert", details, atomicity, warning)) await write(content, scope, plan);
+    const undo = ` Reverting to revision ${count(plan.revision)} undoes it, and every other write since this preview.`;
+    if (!(await confirm(`${label}?`, "Revert", details, atomicity, undo, warning))) return;
+    await checkRevert(changes).catch((cause) => {
+      throw new Error(`${describe(cause)} Nothing was written.`, { cause });
+    });
+    if (content.isConnected) await write(content, scope, plan);
   });
-  const valueOnly = () => showPlan(content, scope, { ...plan, changes: leaseEnded.map(keepLease), leaseEnded: [] });
+  const show = (/** @type {Partial<Plan>} */ edit, out = leftOut) =>
+    showPlan(content, scope, { ...plan, ...edit }, out);
+  const valueOnly = () => show({ changes: leaseEnded.map(keepLease), leaseEnded: [] });
+  const includeLeased = () => show({ changes: [...changes, ...leased], leased: [] });
+  const leaveOut = (/** @type {KeyChange} */ change) =>
+    show({ changes: changes.filter((other) => other !== change) }, [...leftOut, change]);
   fill(
     content,
+    h("p", {}, whereAndWhen(plan)),
     facts({
       "Back to revision": h("span", {}, count(fromRevision), isFromArchive && h("small", {}, "From the backup")),
       Create: count(created),
       Change: count(changed),
       Delete: count(deleted),
-      Skip: count(leaseEnded.length),
+      Skip: count(leaseEnded.length + leased.length + leftOut.length),
     }),
     problems,
     changes.length > 0 &&
       notice(
         transactions > 1 ? "warning" : "info",
-        h("span", {}, atomicity, " A key that changes after this preview is left alone."),
+        h("span", {}, atomicity),
         h("button", { class: "solid", click: revert }, label),
+      ),
+    leased.length > 0 &&
+      notice(
+        "info",
+        h("span", {}, "Keys with a lease belong to running programs. Reverting them can give a lock two holders."),
+        h("button", { click: includeLeased }, "Include leased keys"),
       ),
     !scope.isPrefix &&
       leaseEnded.length > 0 &&
@@ -140,8 +171,10 @@ function showPlan(content, scope, plan) {
         h("span", {}, "The key can get its old value and keep its current lease. Without one, it is permanent."),
         h("button", { click: valueOnly }, "Preview the value only"),
       ),
-    keyList("Changes", changes, (change) => changeItem(change, changes.length === 1)),
+    keyList("Changes", changes, (change) => changeItem(change, changes.length > 1 && (() => leaveOut(change)))),
     skipped(leaseEnded),
+    keyList(`Skipped: ${plural(leased.length, "key")} with a lease then or now`, leased),
+    keyList(`Left out: ${plural(leftOut.length, "key")}`, leftOut),
   );
 }
 
@@ -152,16 +185,19 @@ const keepLease = ({ before, after }) => ({ before: before && { ...before, lease
 const breaksJson = ({ before, after }) =>
   before !== undefined && isJsonDocument(fromWire(after?.value)) && jsonError(fromWire(before.value)) !== null;
 
-/** @type {(change: KeyChange, open: boolean) => HTMLElement} */
-function changeItem(change, open) {
+/** @type {(change: KeyChange, leaveOut: (() => void) | false) => HTMLElement} The only change is open, and stays. */
+function changeItem(change, leaveOut) {
   const { before, after } = change;
   let kind = badge("info", "Change");
   if (!after) kind = badge("good", "Create");
   else if (!before) kind = badge("bad", "Delete");
   const lease = before && before.lease !== after?.lease && (before.lease ? " gets its old lease" : " loses its lease");
   const summary = h("summary", {}, kind, h("code", {}, preview(keyOf(change))), h("small", {}, lease));
-  const item = h("details", { open }, summary);
-  const showDiff = () => item.append(diffViewer(fromWire(after?.value), fromWire(before?.value)));
+  const item = h("details", { open: !leaveOut }, summary);
+  const showDiff = () => {
+    item.append(diffViewer(fromWire(after?.value), fromWire(before?.value)));
+    if (leaveOut) item.append(h("button", { click: leaveOut }, "Leave this key out"));
+  };
   item.addEventListener("toggle", showDiff, { once: true });
   return item;
 }
@@ -186,6 +222,7 @@ const skipped = (changes) => keyList(`Skipped: ${plural(changes.length, "key")} 
 async function write(content, scope, plan) {
   const report = (/** @type {number} */ done) => fill(content, progress("Reverting", done, plan.changes.length));
   const askBeforeClosing = (/** @type {Event} */ event) => event.preventDefault();
+  content.dataset.written = "";
   report(0);
   addEventListener("beforeunload", askBeforeClosing);
   const outcome = await applyRevert(plan, report);
@@ -200,13 +237,16 @@ async function write(content, scope, plan) {
 /** @type {(scope: Scope, plan: Plan, outcome: Outcome) => HTMLElement} */
 function result(scope, plan, { written, undoRevision, error }) {
   const undo = revertLink(scope, undoRevision ?? plan.revision, "Undo");
+  const again = () => go(viewOf(scope), `${plan.fromRevision}/${scope.path}`);
   if (error) {
     const text = `${describe(error)} The revert stopped with ${count(written)} of ${plural(plan.changes.length, "key")} confirmed.`;
-    const again = () => go(viewOf(scope), `${plan.fromRevision}/${scope.path}`);
     const buttons = h("div", { class: "actions" }, h("button", { click: again }, "Preview the rest"), undo);
     return notice("bad", h("span", {}, text), buttons);
   }
-  if (written === 0) return notice("warning", "Nothing was written.");
+  if (written === 0) {
+    const text = "Nothing was written, because keys changed after the preview.";
+    return notice("bad", h("span", {}, text), h("button", { click: again }, "Preview again"));
+  }
   const text = `Reverted ${plural(written, "key")}. To undo this, revert to revision ${count(undoRevision)}.`;
   return notice(written === plan.changes.length ? "good" : "warning", h("span", {}, text), undo);
 }
