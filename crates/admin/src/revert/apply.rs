@@ -200,6 +200,9 @@ impl<'a> Writer<'a> {
             if step.is_as_previewed(current.as_ref()) {
                 unchanged.push(step);
             } else if !step.is_done(current.as_ref()) {
+                if step.is_required {
+                    return Err(Error::Changed(step.key));
+                }
                 self.outcome.lock().add_left_alone(&step.key);
             } else if has_lost_response {
                 self.outcome.lock().counts.add(step.action());

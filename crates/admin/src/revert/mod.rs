@@ -49,6 +49,9 @@ pub enum Point {
     Revision(i64),
     /// No write from after this time, and every write from before its second, by the leader's clock.
     Time(SystemTime),
+    /// Just before the latest deletion of a [Kubernetes namespace](Revert::kubernetes_namespace) began. The end of that
+    /// deletion must not be compacted.
+    BeforeDeletion,
 }
 
 /// What to revert. Continue with [`Revert::preview`].

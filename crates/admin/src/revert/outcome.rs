@@ -23,6 +23,8 @@ pub struct Counts {
     pub leased: u64,
     /// Left out by [`Revert::exclude`](super::Revert::exclude).
     pub excluded: u64,
+    /// Kubernetes objects that would do harm, with what they own and what needs them. The plan's warnings name them.
+    pub withheld: u64,
     /// Skipped Kubernetes objects, such as Events and the pods of controllers.
     pub skipped: u64,
     /// Another client reverted them after the preview.

@@ -39,7 +39,7 @@ pub struct Plan {
     pub transactions: u64,
     /// Prefixes that select nothing, and what threatens a Kubernetes namespace. Each gives a remedy.
     pub warnings: Vec<String>,
-    /// They cover every key of the plan, except that of a Kubernetes namespace itself.
+    /// They cover every key of the plan, except a Kubernetes namespace itself and the reservations of its addresses.
     pub prefixes: Vec<Bytes>,
     /// Whether the Kubernetes namespace itself is missing.
     pub creates_namespace: bool,
@@ -47,6 +47,8 @@ pub struct Plan {
     pub namespace_uid: Option<String>,
     /// If set, only these keys are written, in the order of their numbers.
     pub(super) stages: Option<BTreeMap<Bytes, usize>>,
+    /// The stages whose keys must appear at once.
+    pub(super) indivisible: BTreeSet<usize>,
     /// Whether [`Plan::check`] has found that the caller may write every key.
     pub(super) is_authorized: AtomicBool,
     /// The stages that follow a pause. They divide the plan into waves.
@@ -93,7 +95,8 @@ impl Plan {
 
     /// A batch may span stages. An owner and its dependants then appear at once, and no controller can come between them.
     pub(super) fn batches(&self, wave: usize) -> Box<dyn Iterator<Item = io::Result<Vec<Step>>> + Send + '_> {
-        Box::new(step::batches(self.steps(wave)))
+        let unit = |step: &Step| self.indivisible.get(self.stages.as_ref()?.get(&step.key)?).copied();
+        Box::new(step::batches(self.steps(wave), unit))
     }
 
     /// Fills in the numbers of writes and transactions.

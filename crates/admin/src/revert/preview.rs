@@ -9,11 +9,11 @@ use quorate_client::{Error as ClientError, GetOptions};
 use quorate_proto::quorate_v1::DiffRequest;
 use quorate_transfer::display_key;
 
-use super::kubernetes::{Namespace, Selection};
+use super::kubernetes::{Namespace, Registry, Selection};
 use super::source::{Source, read_key};
 use super::spool::Spool;
 use super::step::{Action, Step};
-use super::{Counts, Error, Plan, Revert, leases, outcome};
+use super::{Counts, Error, Plan, Point, Revert, leases, outcome};
 use crate::report::Unit;
 
 impl Revert {
@@ -22,12 +22,18 @@ impl Revert {
     /// # Errors
     /// The point cannot be read, or the caller may not read the prefixes. A point that has been compacted needs a
     /// continuous backup and the keyspace's root role.
-    pub async fn preview(self, store: &impl Store) -> Result<Plan, Error> {
+    pub async fn preview(mut self, store: &impl Store) -> Result<Plan, Error> {
         let store = store.to_any();
         if self.is_exact && self.prefixes.first().is_some_and(Bytes::is_empty) {
             return Err(ClientError::InvalidArgument("a key cannot be empty".into()).into());
         }
-        let mut namespace = self.namespace.as_ref().map(|name| Namespace::new(&self.prefixes[0], name)).transpose()?;
+        let mut namespace = match &self.namespace {
+            Some(name) => Some(Namespace::new(Registry::new(&store, &self.prefixes[0]), &self.prefixes[0], name)?),
+            None => None,
+        };
+        if let (Some(namespace), Point::BeforeDeletion) = (&namespace, self.point) {
+            self.point = namespace.before_deletion().await?;
+        }
         let mut source = Source::open(&store, &self).await?;
         let mut plan = self.empty_plan(&store, &source);
         let mut unused_exclusions: BTreeSet<_> = self.excluded.iter().collect();
@@ -42,17 +48,22 @@ impl Revert {
                 let page = source.page(request.clone()).await?;
                 found += page.changes.len() as u64;
                 let mut steps = Vec::new();
-                for change in page.changes {
+                for mut change in page.changes {
                     let Some(key) = change.before.as_ref().or(change.after.as_ref()).map(|kv| &kv.key) else {
                         continue;
                     };
                     let is_excluded = self.excluded.iter().any(|excluded| key.starts_with(excluded));
                     unused_exclusions.retain(|excluded| !key.starts_with(excluded));
-                    if is_excluded {
+                    if let Some(namespace) = &mut namespace {
+                        // It also leaves out what depends on an excluded object.
+                        if !namespace.observe(&mut change, is_excluded).await? {
+                            continue;
+                        }
+                    } else if is_excluded {
                         plan.counts.excluded += 1;
-                    } else if namespace.as_mut().is_none_or(|namespace| namespace.observe(&change)) {
-                        steps.push(Step::undoing(change));
+                        continue;
                     }
+                    steps.push(Step::undoing(change));
                 }
                 self.add_steps(&mut plan, steps).await?;
                 if page.next.is_empty() {
@@ -73,7 +84,7 @@ impl Revert {
             |prefix: &Bytes| format!("no key to revert begins with {}, so it excludes nothing", display_key(prefix));
         plan.warnings.extend(unused_exclusions.into_iter().map(unused));
         if let Some(namespace) = namespace {
-            plan.select(namespace.finish(&store.clone().into()).await?);
+            plan.select(namespace.select().await?)?;
         }
         plan.counted()
     }
@@ -94,6 +105,7 @@ impl Revert {
             creates_namespace: false,
             namespace_uid: None,
             stages: None,
+            indivisible: BTreeSet::new(),
             is_authorized: AtomicBool::new(false),
             pauses: BTreeSet::new(),
             spool: Spool::new(),
@@ -136,13 +148,17 @@ impl Revert {
 }
 
 impl Plan {
-    fn select(&mut self, selection: Selection) {
+    fn select(&mut self, selection: Selection) -> Result<(), Error> {
         self.counts.skipped = selection.skipped;
+        self.counts.withheld = selection.withheld;
         self.warnings.extend(selection.warnings);
         self.prefixes = selection.prefixes;
         self.creates_namespace = selection.creates_namespace;
         self.namespace_uid = selection.namespace_uid;
         self.stages = Some(selection.stages);
+        self.indivisible = selection.indivisible;
         self.pauses = selection.pauses;
+        let steps = selection.reservations.into_iter().map(|(now, value)| Step::required(now, value));
+        Ok(self.spool.append(steps.collect())?)
     }
 }

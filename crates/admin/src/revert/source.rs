@@ -69,6 +69,7 @@ impl<'a> Source<'a> {
             Point::Time(time) => {
                 (with_retries(|| store.provider().revision_at(time_to_millis(time))).await?, Some(time))
             }
+            Point::BeforeDeletion => return Err(Error::Point("a revert of keys needs a time or a revision".into())),
         };
         Ok(Self {
             store,

@@ -51,6 +51,9 @@ pub(super) struct Step {
     /// Whether the key had a lease at the point, or has one now.
     #[prost(bool, tag = "6")]
     pub is_leased: bool,
+    /// Whether the later steps would do harm without this one, so that the revert stops if its key has changed.
+    #[prost(bool, tag = "7")]
+    pub is_required: bool,
 }
 
 impl From<Step> for Change {
@@ -67,9 +70,14 @@ impl Step {
             lease: then.as_ref().map_or(0, |kv| kv.lease),
             mod_revision: now.as_ref().map_or(0, |kv| kv.mod_revision),
             is_leased: then.iter().chain(&now).any(|kv| kv.lease != 0),
+            is_required: false,
             value: then.map(|kv| kv.value),
             current_value: now.map(|kv| kv.value),
         }
+    }
+
+    pub fn required(now: KeyValue, value: Bytes) -> Self {
+        Self { key: now.key, value: Some(value), mod_revision: now.mod_revision, is_required: true, ..Self::default() }
     }
 
     pub fn action(&self) -> Action {
@@ -105,19 +113,47 @@ impl Step {
     }
 }
 
-/// Groups steps into transactions. A step that exceeds the size limit gets one of its own.
-pub(super) fn batches<E>(steps: impl Iterator<Item = Result<Step, E>>) -> impl Iterator<Item = Result<Vec<Step>, E>> {
+/// Groups steps into transactions. A step that exceeds the size limit gets one of its own. Consecutive steps of one `unit`
+/// share a transaction, unless they are too many for any.
+pub(super) fn batches<E>(
+    steps: impl Iterator<Item = Result<Step, E>>,
+    unit: impl Fn(&Step) -> Option<usize>,
+) -> impl Iterator<Item = Result<Vec<Step>, E>> {
     let mut steps = steps.peekable();
+    let mut carried = Vec::new();
     std::iter::from_fn(move || {
-        let mut batch = Vec::new();
-        let mut bytes = 0;
+        let mut batch: Vec<Step> = std::mem::take(&mut carried);
+        let mut bytes: usize = batch.iter().map(Step::request_bytes).sum();
         while let Some(next) = steps.peek() {
-            bytes += next.as_ref().map_or(0, Step::request_bytes);
-            if batch.len() == BATCH_KEYS_MAX || bytes > BATCH_BYTES_MAX && !batch.is_empty() {
-                break;
+            if let Ok(next) = next {
+                bytes += next.request_bytes();
+                if batch.len() == BATCH_KEYS_MAX || bytes > BATCH_BYTES_MAX && !batch.is_empty() {
+                    let unit_start = unit(next).and_then(|open| batch.iter().position(|step| unit(step) == Some(open)));
+                    carried =
+                        unit_start.filter(|start| *start > 0).map(|start| batch.split_off(start)).unwrap_or_default();
+                    break;
+                }
             }
-            batch.extend(steps.next());
+            match steps.next()? {
+                Ok(step) => batch.push(step),
+                Err(error) => return Some(Err(error)),
+            }
         }
-        (!batch.is_empty()).then(|| batch.into_iter().collect())
+        (!batch.is_empty()).then_some(Ok(batch))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_unit_is_split_only_if_no_transaction_holds_it() {
+        for (unit, sizes) in [(0..0, [128, 72]), (120..128, [128, 72]), (120..130, [120, 80]), (0..130, [128, 72])] {
+            let steps = (0..200).map(|lease| Ok::<_, ()>(Step { lease, ..Step::default() }));
+            let found: Vec<_> = batches(steps, |step| unit.contains(&step.lease).then_some(0)).flatten().collect();
+            assert_eq!(found.iter().map(Vec::len).collect::<Vec<_>>(), sizes, "{unit:?}");
+            assert!(found.concat().iter().map(|step| step.lease).eq(0..200));
+        }
+    }
 }

@@ -2,6 +2,7 @@
 
 mod command;
 mod embedded;
+mod namespace;
 mod times;
 
 mod slow {

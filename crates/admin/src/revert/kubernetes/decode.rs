@@ -1,13 +1,14 @@
 //! Reads the few fields of a stored object that a revert needs, from protobuf, JSON or CBOR.
 
 use std::collections::BTreeMap;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use prost::Message;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
 
-const PROTOBUF_PREFIX: &[u8] = b"k8s\0";
+pub const PROTOBUF_PREFIX: &[u8] = b"k8s\0";
 const ENCRYPTED_PREFIX: &[u8] = b"k8s:enc:";
 /// The tag for self-described CBOR.
 const CBOR_PREFIX: &[u8] = b"\xd9\xd9\xf7";
@@ -17,6 +18,10 @@ pub fn decode<T: Message + Default + DeserializeOwned>(value: &Bytes) -> Option<
     if value.starts_with(PROTOBUF_PREFIX) {
         return T::decode(Envelope::decode(value.slice(PROTOBUF_PREFIX.len()..)).ok()?.raw).ok();
     }
+    decode_document(value)
+}
+
+fn decode_document<T: DeserializeOwned>(value: &[u8]) -> Option<T> {
     match value.strip_prefix(CBOR_PREFIX) {
         Some(item) => ciborium::from_reader(item).ok(),
         None => serde_json::from_slice(value).ok(),
@@ -27,12 +32,30 @@ pub fn metadata(value: &Bytes) -> Option<Metadata> {
     decode::<AnyObject>(value)?.metadata
 }
 
-/// The key with which the API server encrypted a value, as `PROVIDER:VERSION:NAME`.
+/// The version in which a custom resource is stored, such as `v1beta1`. Those are never protobuf.
+pub fn custom_version(value: &[u8]) -> Option<String> {
+    #[derive(Deserialize)]
+    struct Typed {
+        #[serde(rename = "apiVersion", deserialize_with = "buffered")]
+        api_version: String,
+    }
+    Some(decode_document::<Typed>(value)?.api_version.split_once('/')?.1.to_owned())
+}
+
+/// The key with which the API server encrypted a value, as `PROVIDER:VERSION:NAME`. KMS v2 keeps its name when its key
+/// is rotated, so the key's ID follows.
 pub fn encryption_key(value: &[u8]) -> Option<String> {
     const HEADER_BYTES_MAX: usize = 512;
+    #[derive(Message)]
+    struct EncryptedObject {
+        #[prost(string, tag = "2")]
+        key_id: String,
+    }
     let rest = value.strip_prefix(ENCRYPTED_PREFIX)?;
     let (end, _) = rest.iter().take(HEADER_BYTES_MAX).enumerate().filter(|(_, byte)| **byte == b':').nth(2)?;
-    Some(String::from_utf8_lossy(&rest[..end]).into_owned())
+    let name = String::from_utf8_lossy(&rest[..end]);
+    let object = name.starts_with("kms:v2:").then(|| EncryptedObject::decode(&rest[end + 1..]).ok()).flatten();
+    Some(object.map_or_else(|| name.to_string(), |object| format!("{name}:{}", object.key_id)))
 }
 
 /// The API server writes CBOR strings as byte strings. ciborium rejects those for a `String`, but the buffer that
@@ -47,9 +70,15 @@ fn buffered<'de, D: Deserializer<'de>, T: Deserialize<'de>>(input: D) -> Result<
 }
 
 #[derive(Message)]
-struct Envelope {
+pub struct Envelope {
+    #[prost(bytes = "bytes", tag = "1")]
+    type_meta: Bytes,
     #[prost(bytes = "bytes", tag = "2")]
-    raw: Bytes,
+    pub raw: Bytes,
+    #[prost(string, optional, tag = "3")]
+    content_encoding: Option<String>,
+    #[prost(string, optional, tag = "4")]
+    content_type: Option<String>,
 }
 
 #[derive(Message, Deserialize)]
@@ -65,7 +94,7 @@ pub struct Metadata {
     #[prost(string, tag = "5")]
     pub uid: String,
     #[prost(message, optional, tag = "9")]
-    deletion_timestamp: Option<Timestamp>,
+    pub deletion_timestamp: Option<Timestamp>,
     #[prost(btree_map = "string, string", tag = "12")]
     pub annotations: BTreeMap<String, String>,
     #[prost(message, repeated, tag = "13")]
@@ -78,13 +107,23 @@ impl Metadata {
     }
 }
 
-/// Only its presence matters.
 #[derive(Message)]
-struct Timestamp {}
+pub struct Timestamp {
+    /// Since the Unix epoch. 0 if it cannot be read.
+    #[prost(uint64, tag = "1")]
+    seconds: u64,
+}
+
+impl Timestamp {
+    pub fn time(&self) -> Option<SystemTime> {
+        UNIX_EPOCH.checked_add(Duration::from_secs(self.seconds)).filter(|_| self.seconds > 0)
+    }
+}
 
 impl<'de> Deserialize<'de> for Timestamp {
     fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
-        String::deserialize(input).map(|_| Self {})
+        let time = humantime::parse_rfc3339(&String::deserialize(input)?).ok();
+        Ok(Self { seconds: quorate_proto::unix_time::time_to_seconds(time) })
     }
 }
 
@@ -119,6 +158,7 @@ object_with_spec!(Service, ServiceSpec);
 object_with_spec!(Claim, ClaimSpec);
 object_with_spec!(Volume, VolumeSpec);
 object_with_spec!(Definition, DefinitionSpec);
+object_with_spec!(Lease, LeaseSpec);
 
 #[derive(Message, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -175,6 +215,15 @@ pub struct DefinitionSpec {
     pub group: String,
     #[prost(message, required, tag = "3")]
     pub names: DefinitionNames,
+    #[prost(message, repeated, tag = "7")]
+    #[serde(default)]
+    pub versions: Vec<DefinitionVersion>,
+}
+
+#[derive(Message, Deserialize)]
+pub struct DefinitionVersion {
+    #[prost(string, tag = "1")]
+    pub name: String,
 }
 
 #[derive(Message, Deserialize)]
@@ -183,4 +232,37 @@ pub struct DefinitionNames {
     pub plural: String,
     #[prost(string, tag = "4")]
     pub kind: String,
+}
+
+#[derive(Message, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct LeaseSpec {
+    #[prost(uint32, tag = "2")]
+    pub lease_duration_seconds: u32,
+    #[prost(message, optional, tag = "4")]
+    pub renew_time: Option<Timestamp>,
+}
+
+#[derive(Message, Deserialize)]
+pub struct Job {
+    #[prost(message, required, tag = "3")]
+    #[serde(default, deserialize_with = "buffered")]
+    pub status: JobStatus,
+}
+
+#[derive(Message, Deserialize)]
+#[serde(default)]
+pub struct JobStatus {
+    #[prost(message, repeated, tag = "1")]
+    pub conditions: Vec<Condition>,
+}
+
+#[derive(Message, Deserialize)]
+#[serde(default)]
+pub struct Condition {
+    #[prost(string, tag = "1")]
+    #[serde(rename = "type")]
+    pub kind: String,
+    #[prost(string, tag = "2")]
+    pub status: String,
 }

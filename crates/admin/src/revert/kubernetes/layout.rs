@@ -11,8 +11,10 @@
 pub const CLAIMS: &str = "persistentvolumeclaims";
 pub const DEFINITIONS: &str = "apiextensions.k8s.io/customresourcedefinitions";
 pub const ENDPOINTS: &str = "services/endpoints";
+pub const JOBS: &str = "jobs";
 pub const NAMESPACES: &str = "namespaces";
 pub const SERVICES: &str = "services/specs";
+pub const STATEFUL_SETS: &str = "statefulsets";
 
 /// Identifies the namespace, or an object in it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,13 +1,13 @@
 //! What is remembered about a missing object. It shares no buffer with the value, which can therefore be freed.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fmt;
 
 use bytes::Bytes;
 use quorate_client::KeyValue;
 
 use super::decode::{self, Claim, OwnerReference, Service, decode};
-use super::layout::{CLAIMS, ObjectId, SERVICES};
+use super::layout::{CLAIMS, ObjectId, SERVICES, STATEFUL_SETS};
 
 pub type Objects = BTreeMap<ObjectId, Object>;
 
@@ -23,11 +23,22 @@ pub struct Object {
     pub service_account: Option<ObjectId>,
     /// The PersistentVolume of a claim.
     pub volume: Option<String>,
+    /// The version in which a custom resource is stored.
+    pub version: Option<String>,
     /// The addresses of a Service.
     pub addresses: BTreeSet<Address>,
 }
 
 impl Object {
+    /// Whether it is known to have no owner.
+    pub fn is_root(&self) -> bool {
+        self.uid.is_some() && self.owners.is_empty()
+    }
+
+    pub fn is_owned_only_by(&self, uids: &HashSet<String>) -> bool {
+        !self.owners.is_empty() && self.owners.iter().all(|owner| uids.contains(&owner.uid))
+    }
+
     pub fn read(id: &ObjectId, kv: &KeyValue) -> Self {
         let encryption_key = decode::encryption_key(&kv.value);
         let mut object = Self { create_revision: kv.create_revision, encryption_key, ..Self::default() };
@@ -42,11 +53,25 @@ impl Object {
                 object.volume = volume.filter(|name| !name.is_empty());
             }
             SERVICES => object.addresses = Address::of_service(&kv.value),
+            _ if id.definition().is_some() => object.version = decode::custom_version(&kv.value),
             _ => {}
         }
         let is_terminating = metadata.is_terminating();
         Self { uid: Some(metadata.uid), owners: metadata.owner_references, is_terminating, ..object }
     }
+}
+
+/// The StatefulSet among `objects` that would create this claim anew, on an empty volume, if it found it missing.
+pub fn stateful_set_of<'a>(claim: &ObjectId, objects: &'a Objects) -> Option<&'a ObjectId> {
+    // Its claims are named TEMPLATE-SET-ORDINAL, and the first two may contain hyphens.
+    let (stem, ordinal) = claim.name.rsplit_once('-')?;
+    if claim.resource != CLAIMS || ordinal.parse::<u32>().is_err() {
+        return None;
+    }
+    let owners = objects.get(claim).into_iter().flat_map(|claim| &claim.owners);
+    let owning_sets = owners.filter(|owner| owner.kind == "StatefulSet").map(|owner| owner.name.as_str());
+    let mut names = owning_sets.chain(stem.match_indices('-').map(|(hyphen, _)| &stem[hyphen + 1..]));
+    names.find_map(|name| Some(objects.get_key_value(&ObjectId::new(STATEFUL_SETS, name))?.0))
 }
 
 /// An address that only one Service in a cluster may have.

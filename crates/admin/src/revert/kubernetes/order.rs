@@ -6,11 +6,14 @@
 //! if the owner has an owner itself. Take an App that owns a Deployment, which owns a ReplicaSet. The garbage collector
 //! watches each kind separately. If it sees the ReplicaSet first, it examines the Deployment, finds the App's UID in
 //! its cache of deleted owners, and deletes the Deployment. So a pause comes before the ReplicaSet.
+//!
+//! The exception is a StatefulSet's claim, which shares its transaction whatever the owners. If the garbage collector
+//! deletes both, the revert can be repeated. If the claim is late, the StatefulSet starts on an empty volume.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::layout::{CLAIMS, ENDPOINTS, NAMESPACES, ObjectId};
-use super::object::{Object, Objects};
+use super::object::{Object, Objects, stateful_set_of};
 use super::owners::{Owner, Owners};
 
 /// Resources that must be in place before a workload starts, or that its controller would create anew.
@@ -68,22 +71,23 @@ impl Phase {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Position {
+struct Position<'a> {
     /// The number of pauses before the object.
     wave: usize,
     phase: Phase,
     /// The length of the chain of owners within the phase.
     depth: usize,
+    /// Gives a StatefulSet and its claims a stage of their own.
+    stateful_set: Option<&'a ObjectId>,
 }
 
-impl Position {
+impl Position<'_> {
     /// The earliest position for a dependant of `owner`, which is at this position.
     fn for_dependant_of(self, owner: &Object) -> Self {
-        let is_root = owner.uid.is_some() && owner.owners.is_empty();
-        if is_root {
-            Self { depth: self.depth + 1, ..self }
+        if owner.is_root() {
+            Self { depth: self.depth + 1, stateful_set: None, ..self }
         } else {
-            Self { wave: self.wave + 1, phase: Phase::Prerequisite, depth: 0 }
+            Self { wave: self.wave + 1, phase: Phase::Prerequisite, depth: 0, stateful_set: None }
         }
     }
 }
@@ -93,6 +97,8 @@ pub struct Order<'a> {
     pub stages: BTreeMap<&'a ObjectId, usize>,
     /// The stages that follow a pause.
     pub pauses: BTreeSet<usize>,
+    /// The stages that must not be split between transactions.
+    pub indivisible: BTreeSet<usize>,
 }
 
 pub fn sort<'a>(objects: &'a Objects, owners: &'a Owners) -> Order<'a> {
@@ -102,36 +108,49 @@ pub fn sort<'a>(objects: &'a Objects, owners: &'a Owners) -> Order<'a> {
     Order {
         stages: positions.into_iter().map(|(id, position)| (id, stage(position))).collect(),
         pauses: (1..distinct.len()).filter(|stage| distinct[*stage].wave != distinct[stage - 1].wave).collect(),
+        indivisible: (0..distinct.len()).filter(|stage| distinct[*stage].stateful_set.is_some()).collect(),
     }
 }
 
 /// A topological sort.
 struct Sorter<'a> {
     objects: &'a Objects,
-    owners: &'a Owners,
     /// The revision at which the oldest object of each resource was created.
     first_revisions: BTreeMap<&'a str, i64>,
+    /// The claims that return together with each StatefulSet. Those that are known to have no owner simply precede it.
+    claims: BTreeMap<&'a ObjectId, Vec<&'a ObjectId>>,
+    /// Has no entry for those claims. Their StatefulSet waits for their owners too.
+    predecessors: BTreeMap<&'a ObjectId, Vec<&'a ObjectId>>,
     dependants: BTreeMap<&'a ObjectId, Vec<&'a ObjectId>>,
-    positions: BTreeMap<&'a ObjectId, Position>,
+    positions: BTreeMap<&'a ObjectId, Position<'a>>,
 }
 
 impl<'a> Sorter<'a> {
     fn new(objects: &'a Objects, owners: &'a Owners) -> Self {
         let mut first_revisions = BTreeMap::new();
-        let mut dependants = BTreeMap::<_, Vec<_>>::new();
+        let [mut claims, mut predecessors, mut dependants] = [(); 3].map(|()| BTreeMap::<_, Vec<_>>::new());
         for (id, object) in objects {
             let first = first_revisions.entry(id.resource.as_str()).or_insert(i64::MAX);
             *first = object.create_revision.min(*first);
-            predecessors(object, objects, owners).for_each(|owner| dependants.entry(owner).or_default().push(id));
+            let set = stateful_set_of(id, objects).filter(|_| !object.is_root());
+            if let Some(set) = set {
+                claims.entry(set).or_default().push(id);
+            }
+            let placed = set.unwrap_or(id);
+            let earlier = predecessors.entry(placed).or_default();
+            for owner in restored_owners(object, objects, owners).filter(|owner| Some(*owner) != set) {
+                earlier.push(owner);
+                dependants.entry(owner).or_default().push(placed);
+            }
         }
-        Self { objects, owners, first_revisions, dependants, positions: BTreeMap::new() }
+        Self { objects, first_revisions, claims, predecessors, dependants, positions: BTreeMap::new() }
     }
 
     fn phase(&self, id: &ObjectId) -> Phase {
         Phase::of(id, &self.objects[id], self.first_revisions[id.resource.as_str()])
     }
 
-    fn place_all(mut self) -> BTreeMap<&'a ObjectId, Position> {
+    fn place_all(mut self) -> BTreeMap<&'a ObjectId, Position<'a>> {
         let mut encrypted = BTreeMap::<_, Vec<_>>::new();
         for id in self.objects.keys() {
             match self.phase(id) {
@@ -143,8 +162,9 @@ impl<'a> Sorter<'a> {
             self.place(ids, wave);
         }
         // What remains are objects that own each other, and their dependants.
+        let last = Position { wave: usize::MAX, phase: Phase::Other, depth: 0, stateful_set: None };
         for id in self.objects.keys() {
-            self.positions.entry(id).or_insert(Position { wave: usize::MAX, phase: Phase::Other, depth: 0 });
+            self.positions.entry(id).or_insert(last);
         }
         self.positions
     }
@@ -152,15 +172,17 @@ impl<'a> Sorter<'a> {
     /// Places objects and then their dependants. An object that has to wait is queued again by its owner.
     fn place(&mut self, mut queue: Vec<&'a ObjectId>, first_wave: usize) {
         while let Some(id) = queue.pop() {
-            let earliest = Position { wave: first_wave, phase: self.phase(id), depth: 0 };
-            let position =
-                predecessors(&self.objects[id], self.objects, self.owners).try_fold(earliest, |latest, owner| {
-                    let after = self.positions.get(owner)?.for_dependant_of(&self.objects[owner]);
-                    Some(latest.max(after).max(Position { wave: after.wave, ..earliest }))
-                });
-            if let Some(position) = position {
-                self.positions.insert(id, position);
-                queue.extend(self.dependants.remove(id).unwrap_or_default());
+            let Some(predecessors) = self.predecessors.get(id) else { continue };
+            let earliest = Position { wave: first_wave, phase: self.phase(id), depth: 0, stateful_set: None };
+            let position = predecessors.iter().try_fold(earliest, |latest, owner| {
+                let after = self.positions.get(owner)?.for_dependant_of(&self.objects[*owner]);
+                Some(latest.max(after).max(Position { wave: after.wave, ..earliest }))
+            });
+            let Some(position) = position else { continue };
+            let claims = self.claims.get(id);
+            for member in claims.into_iter().flatten().copied().chain([id]) {
+                self.positions.insert(member, Position { stateful_set: claims.map(|_| id), ..position });
+                queue.extend(self.dependants.remove(member).unwrap_or_default());
             }
         }
     }
@@ -176,7 +198,11 @@ impl<'a> Sorter<'a> {
     }
 }
 
-fn predecessors<'a>(object: &'a Object, objects: &Objects, owners: &'a Owners) -> impl Iterator<Item = &'a ObjectId> {
+fn restored_owners<'a>(
+    object: &'a Object,
+    objects: &Objects,
+    owners: &'a Owners,
+) -> impl Iterator<Item = &'a ObjectId> {
     let restored = object.owners.iter().filter_map(|reference| match &owners[&reference.uid] {
         Owner::Restored(id) => Some(id),
         Owner::Exists | Owner::Gone => None,

@@ -1,14 +1,18 @@
+use std::time::{Duration, SystemTime};
+
 use futures::{FutureExt, StreamExt, stream};
 use serde_json::{Value, json};
 
-use super::present::Listing;
+use super::present::{Listing, Versions};
 use super::*;
 
 const SHOP: &str = "namespaces/shop";
+const MANAGER: &str = "leases/kube-system/kube-controller-manager";
+const PORTS: &str = "ranges/servicenodeports";
 
-/// Values by path.
+/// Values by path, and the states that the history still has, from revision 10 on.
 #[derive(Clone, Default)]
-struct Store(BTreeMap<String, Bytes>);
+struct Store(BTreeMap<String, Bytes>, Vec<Store>);
 
 impl Store {
     fn shop() -> Self {
@@ -47,6 +51,15 @@ impl Store {
         self.json(path, json!({ "metadata": { "ownerReferences": [owner] } }))
     }
 
+    fn after(self, history: &[&Store]) -> Self {
+        Self(self.0, history.iter().copied().cloned().collect())
+    }
+
+    fn manager_renewed(self, seconds_ago: u64) -> Self {
+        let time = humantime::format_rfc3339_micros(SystemTime::now() - Duration::from_secs(seconds_ago));
+        self.spec(MANAGER, json!({ "leaseDurationSeconds": 600, "renewTime": time.to_string() }))
+    }
+
     /// An object with the name `oldest` was created before the others.
     fn kv(&self, path: &str) -> Option<KeyValue> {
         let key = format!("/registry/{path}").into();
@@ -61,6 +74,12 @@ impl Present for Store {
         Ok(self.kv(path))
     }
 
+    async fn history(&self, path: &str) -> Result<Versions, quorate_client::Error> {
+        let mut versions: Vec<_> = (10..).zip(self.1.iter().chain([self]).map(|state| state.kv(path))).collect();
+        versions.dedup_by(|later, earlier| later.1 == earlier.1);
+        Ok(stream::iter(versions.into_iter().rev().map(Ok)).boxed())
+    }
+
     async fn list(&self, resource: &str) -> Result<Listing, quorate_client::Error> {
         let prefix = format!("{resource}/");
         let all = self.0.clone().into_iter();
@@ -70,27 +89,37 @@ impl Present for Store {
 }
 
 fn select(then: &Store, now: &Store) -> Result<Selection, Error> {
-    let mut namespace = Namespace::new(b"/registry/", "shop")?;
+    select_excluding(then, now, "").map(|(selection, _)| selection)
+}
+
+/// Also returns the values to write.
+fn select_excluding(then: &Store, now: &Store, excluded: &str) -> Result<(Selection, BTreeMap<Bytes, Bytes>), Error> {
+    let mut namespace = Namespace::new(now.clone(), b"/registry/", "shop")?;
     let filter = String::from_utf8(namespace.key_contains().into()).unwrap();
-    let mut accepted = BTreeSet::new();
+    let mut values = BTreeMap::new();
     for path in then.0.keys().chain(now.0.keys()).collect::<BTreeSet<_>>() {
         let mut change = KeyChange::default();
         change.before = then.kv(path);
         change.after = now.kv(path);
-        if change.before != change.after && namespace.observe(&change) {
+        if change.before != change.after && namespace.observe(&mut change, path == excluded).now_or_never().unwrap()? {
             assert!(path.contains(&filter));
-            accepted.insert(change.before.unwrap().key);
+            values.extend(change.before.map(|kv| (kv.key, kv.value)));
         }
     }
-    let selection = namespace.select(now).now_or_never().unwrap()?;
-    assert!(selection.stages.keys().all(|key| accepted.contains(key)));
-    Ok(selection)
+    let selection = namespace.select().now_or_never().unwrap()?;
+    values.extend(selection.reservations.iter().map(|(map, value)| (map.key.clone(), value.clone())));
+    values.retain(|key, _| selection.stages.contains_key(key));
+    assert_eq!(values.len(), selection.stages.len());
+    Ok((selection, values))
 }
 
 /// The names in each stage when everything was deleted, with `|` between the stages.
 fn order(then: &Store) -> String {
+    stages(&select(then, &Store::default()).unwrap())
+}
+
+fn stages(selection: &Selection) -> String {
     let mut stages = BTreeMap::<_, Vec<_>>::new();
-    let selection = select(then, &Store::default()).unwrap();
     for (key, stage) in &selection.stages {
         stages.entry(*stage).or_default().push(str::from_utf8(key).unwrap().rsplit('/').next().unwrap());
     }
@@ -101,7 +130,7 @@ fn order(then: &Store) -> String {
 
 #[track_caller]
 fn assert_warns(then: &Store, now: &Store, expected: &[&str]) {
-    let warnings = select(then, now).unwrap().warnings;
+    let warnings = select(then, &now.clone().manager_renewed(9000)).unwrap().warnings;
     assert_eq!(warnings.len(), expected.len(), "{warnings:#?}");
     for (warning, expected) in warnings.iter().zip(expected) {
         assert!(warning.contains(expected), "{warning}");
@@ -111,9 +140,9 @@ fn assert_warns(then: &Store, now: &Store, expected: &[&str]) {
 #[test]
 fn a_name_must_be_a_dns_label() {
     for name in ["", "Shop", "a/b", "a.b", "-a", "a-", &"a".repeat(64)] {
-        assert!(Namespace::new(b"/registry/", name).is_err(), "{name}");
+        assert!(Namespace::new(Store::default(), b"/registry/", name).is_err(), "{name}");
     }
-    assert!(Namespace::new(b"/registry/", "0-a").is_ok());
+    assert!(Namespace::new(Store::default(), b"/registry/", "0-a").is_ok());
 }
 
 #[test]
@@ -140,7 +169,7 @@ fn existing_objects_are_left_alone() {
     let selection = select(&then, &now).unwrap();
     assert_eq!(selection.stages, BTreeMap::from([("/registry/secrets/shop/lost".into(), 0)]));
     assert!(!selection.creates_namespace);
-    assert_warns(&then, &now, &["left alone (secrets/replaced)"]);
+    assert_warns(&then, &now, &["left alone: /registry/secrets/shop/replaced;"]);
 }
 
 #[test]
@@ -259,7 +288,7 @@ fn warns_of_volumes_that_will_not_bind() {
 }
 
 #[test]
-fn warns_of_taken_addresses() {
+fn a_service_whose_address_is_taken_is_withheld() {
     let services = |store: Store, namespace: &str, ip: &str| {
         let spec = json!({ "clusterIP": ip, "clusterIPs": [ip, "fd00::1"], "ports": [{ "nodePort": 30080 }, {}] });
         let store = store.spec(&format!("services/specs/{namespace}/web"), spec);
@@ -268,6 +297,7 @@ fn warns_of_taken_addresses() {
     let then = services(Store::shop(), "shop", "10.0.0.1");
     let now = services(Store::default(), "other", "10.0.0.2");
     assert_warns(&then, &now, &["IP fd00::1 of Service web now belongs to other/web", "node port 30080"]);
+    assert_eq!(stages(&select(&then, &now).unwrap()), "shop | headless");
 }
 
 #[test]
@@ -299,4 +329,187 @@ fn reads_protobuf_and_cbor_unless_they_are_truncated() {
         assert!(metadata.is_terminating() && owner.controller);
         assert!((0..value.len()).all(|length| decode::metadata(&value.slice(..length)).is_none()));
     }
+}
+
+#[test]
+fn the_default_point_is_before_the_latest_deletion_began() {
+    let (absent, active, terminating) = (Store::default(), Store::shop(), Store::default().terminating(SHOP));
+    let encrypted = Store::default().encrypted("key", &[SHOP]);
+    let new_year = Point::Time(humantime::parse_rfc3339("2026-01-01T00:00:00Z").unwrap());
+    for (history, expected) in [
+        (&[&active, &active, &terminating, &terminating, &absent][..], Some(Point::Revision(11))),
+        (&[&active, &absent], Some(Point::Revision(10))),
+        (&[&active, &terminating], Some(Point::Revision(10))),
+        (&[&active, &terminating, &absent, &active], Some(Point::Revision(10))),
+        (&[&active, &absent, &active, &terminating, &absent], Some(Point::Revision(12))),
+        (&[&terminating, &absent], Some(new_year)),
+        (&[&absent], None),
+        (&[&active], None),
+        (&[&encrypted, &absent], None),
+    ] {
+        let (now, earlier) = history.split_last().unwrap();
+        let namespace = Namespace::new(Store::clone(now).after(earlier), b"/registry/", "shop").unwrap();
+        assert_eq!(namespace.before_deletion().now_or_never().unwrap().ok(), expected);
+    }
+}
+
+#[test]
+fn a_stateful_set_never_precedes_its_claims() {
+    let (set, claim) = ("statefulsets/shop/my-db", "persistentvolumeclaims/shop/data-my-db-0");
+    let app = || Store::shop().plain(&["example.org/apps/shop/app"]);
+    let by_app = |store: Store, path| store.owned(path, "example.org/v1", "App", "app");
+    let by_set = |store: Store, path| store.owned(path, "apps/v1", "StatefulSet", "my-db");
+    let by_part =
+        |store: Store| by_app(store, "example.org/parts/shop/part").owned(claim, "example.org/v1", "Part", "part");
+    let revision = "controllerrevisions/shop/revision";
+    for (then, expected, indivisible) in [
+        (Store::shop().plain(&[set, claim]), "shop | data-my-db-0 | my-db", None),
+        (by_set(Store::shop().plain(&[set]), claim), "shop | data-my-db-0 my-db", Some(1)),
+        (
+            by_set(by_set(by_app(app(), set), claim), revision),
+            "shop | app | data-my-db-0 my-db | PAUSE revision",
+            Some(2),
+        ),
+        (by_part(app().plain(&[set])), "shop | app | part | PAUSE data-my-db-0 my-db", Some(3)),
+        (Store::shop().plain(&[set]).encrypted("key", &[claim]), "shop | data-my-db-0 my-db", Some(1)),
+        (Store::shop().encrypted("key", &[set, claim]), "shop | PAUSE data-my-db-0 my-db", Some(1)),
+    ] {
+        let selection = select(&then, &Store::default()).unwrap();
+        assert_eq!((&*stages(&selection), selection.indivisible.first().copied()), (expected, indivisible));
+    }
+
+    let then = Store::shop().plain(&[set, claim, "statefulsets/shop/cache"]);
+    let now = Store::shop().raw(claim, r#"{"metadata":{"uid":"new"}}"#);
+    assert_eq!(stages(&select(&then, &now).unwrap()), "cache");
+    assert_warns(&then, &now, &["my-db, because its claim data-my-db-0 was created anew", "left alone"]);
+    let (selection, _) = select_excluding(&then, &Store::default(), claim).unwrap();
+    assert_eq!((&*stages(&selection), selection.withheld), ("shop | cache", 2));
+}
+
+#[test]
+fn an_object_in_an_unlisted_version_is_withheld_with_what_it_owns_and_what_needs_it() {
+    let then = Store::shop()
+        .json("x.org/apps/shop/old", json!({ "apiVersion": "x.org/v1beta1" }))
+        .json("x.org/apps/shop/new", json!({ "apiVersion": "x.org/v1" }))
+        .owned("persistentvolumeclaims/shop/data-db-0", "x.org/v1beta1", "App", "old")
+        .plain(&["statefulsets/shop/db"])
+        .owned("controllerrevisions/shop/db-1", "apps/v1", "StatefulSet", "db");
+    let listing = |versions: &[&str]| {
+        let versions: Vec<_> = versions.iter().map(|name| json!({ "name": name })).collect();
+        let spec = json!({ "group": "x.org", "names": { "kind": "App", "plural": "apps" }, "versions": versions });
+        Store::default().spec(&format!("{}/apps.x.org", layout::DEFINITIONS), spec)
+    };
+    assert_warns(&then, &listing(&["v1", "v1beta1"]), &[]);
+    let selection = select(&then, &listing(&["v1"])).unwrap();
+    assert_eq!((&*stages(&selection), selection.withheld), ("shop | new", 4));
+    for name in ["apps/shop/old", "no longer lists the version v1beta1", "data-db-0", "statefulsets/shop/db", "db-1"] {
+        assert!(selection.warnings[0].contains(name), "{name}: {:?}", selection.warnings);
+    }
+}
+
+#[test]
+fn a_finished_job_never_runs_again() {
+    const JOB: &str = "jobs/shop/charge";
+    let job = |condition: &str, deleted: Option<&str>| {
+        let status = json!({ "conditions": [{ "type": condition, "status": "True" }] });
+        Store::shop().json(JOB, json!({ "metadata": { "deletionTimestamp": deleted }, "status": status }))
+    };
+    let (running, complete, failed) = (job("Other", None), job("Complete", None), job("Failed", None));
+    let deleted = Some("2026-01-01T00:00:00Z");
+    let (stopping, completed_late) = (job("Other", deleted), job("Complete", deleted));
+    let encrypted = Store::shop().encrypted("key", &[JOB]);
+    for (case, (then, history, restored)) in [
+        (&complete, &[][..], Some(&complete)),
+        (&running, &[&running, &complete], Some(&complete)),
+        (&running, &[&failed], Some(&failed)),
+        (&running, &[&complete, &completed_late], Some(&complete)),
+        (&running, &[&running, &stopping], Some(&running)),
+        (&running, &[&running, &completed_late], None),
+        (&running, &[], None),
+        (&encrypted, &[&encrypted], Some(&encrypted)),
+        (&encrypted, &[], None),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        let (selection, values) = select_excluding(then, &Store::default().after(history), "").unwrap();
+        assert_eq!(values.get(format!("/registry/{JOB}").as_bytes()), restored.map(|store| &store.0[JOB]), "{case}");
+        assert_eq!(
+            selection.warnings[0].contains("charge, because it may have finished"),
+            restored.is_none(),
+            "{case}"
+        );
+    }
+
+    let schedule =
+        |last| Store::shop().json("cronjobs/shop/nightly", json!({ "status": { "lastScheduleTime": last } }));
+    let (_, values) =
+        select_excluding(&schedule("Monday"), &Store::default().after(&[&schedule("Tuesday")]), "").unwrap();
+    assert_eq!(values[&b"/registry/cronjobs/shop/nightly"[..]], schedule("Tuesday").0["cronjobs/shop/nightly"]);
+    assert_warns(&schedule("Monday"), &Store::default(), &["cronjobs/nightly may repeat"]);
+}
+
+#[test]
+fn addresses_are_reserved_before_their_service_returns() {
+    let spec = json!({ "clusterIP": "10.0.0.10", "ports": [{ "nodePort": 30000 }, { "nodePort": 30009 }] });
+    let then = Store::shop().spec("services/specs/shop/web", spec);
+    let map = |range: &str, data: &str| json!({ "range": range, "data": data }).to_string();
+    let protobuf = |raw: &[u8]| [b"k8s\0\x0a\x01t\x12", &[raw.len() as u8][..], raw, b"\x1a\0\x22\0"].concat();
+    for (path, now, expected) in [
+        (PORTS, map("30000-32767", "").into_bytes(), Some(map("30000-32767", "AgE=").into_bytes())),
+        (PORTS, map("30000-32767", "AQAC").into(), Some(map("30000-32767", "AQID").into())),
+        (PORTS, map("30000-32767", "AgE=").into(), None),
+        (PORTS, map("20000-29999", "").into(), None),
+        ("ranges/serviceips", map("10.0.0.0/24", "AQ==").into(), Some(map("10.0.0.0/24", "AgE=").into())),
+        ("ranges/secondaryserviceips", map("fd00::/108", "").into(), None),
+        ("ranges/serviceips", map("", "").into(), None),
+        (
+            PORTS,
+            protobuf(b"\x0a\x01m\x12\x0b30000-32767\x1a\x01\x02"),
+            Some(protobuf(b"\x0a\x01m\x12\x0b30000-32767\x1a\x02\x02\x03")),
+        ),
+    ] {
+        let selection = select(&then, &Store::default().raw(path, now.clone())).unwrap();
+        let name = path.rsplit('/').next().unwrap();
+        let order = if expected.is_some() { format!("{name} | shop | web") } else { "shop | web".into() };
+        assert_eq!(stages(&selection), order);
+        let parse = |value: &[u8]| serde_json::from_slice::<Value>(value).map_err(|_| value.to_vec());
+        assert_eq!(selection.reservations.first().map(|(_, value)| parse(value)), expected.as_deref().map(parse));
+    }
+    assert_warns(&then, &Store::default().encrypted("key", &[PORTS]), &["cannot reserve"]);
+}
+
+#[test]
+fn only_an_expired_lease_shows_that_the_controllers_have_stopped() {
+    let then = Store::shop()
+        .plain(&["example.org/apps/shop/app"])
+        .owned("deployments/shop/web", "example.org/v1", "App", "app")
+        .owned("replicasets/shop/web-1", "apps/v1", "Deployment", "web");
+    for (now, has_stopped) in [
+        (Store::default(), false),
+        (Store::default().manager_renewed(0), false),
+        (Store::default().encrypted("key", &[MANAGER]), false),
+        (Store::default().manager_renewed(601), true),
+    ] {
+        let selection = select(&then, &now).unwrap();
+        let is_warned = selection.warnings.iter().any(|warning| warning.contains("kube-controller-manager"));
+        assert_eq!((selection.pauses.is_empty(), !is_warned), (has_stopped, has_stopped));
+        assert_eq!(stages(&selection).replace("PAUSE ", ""), "shop | app | web | web-1");
+    }
+}
+
+#[test]
+fn every_replaced_object_is_named_and_secrets_come_first() {
+    let paths = ["configmaps/shop/a", "configmaps/shop/b", "deployments/shop/c", "roles/shop/d", "secrets/shop/e"];
+    let now = paths.iter().fold(Store::shop(), |store, path| store.raw(path, r#"{"metadata":{"uid":"new"}}"#));
+    let listed = [4, 0, 1, 2, 3].map(|index| format!("/registry/{}", paths[index])).join(", ");
+    assert_warns(&Store::shop().plain(&paths), &now, &[&listed]);
+}
+
+#[test]
+fn a_rotated_kms_key_counts_as_another_key() {
+    let sealed = |key_id: char| format!("k8s:enc:kms:v2:vault:\x0a\x02::\x12\x01{key_id}");
+    let then = Store::shop().raw("secrets/shop/a", sealed('1'));
+    assert_warns(&then, &Store::default().raw("secrets/other/b", sealed('1')), &[]);
+    assert_warns(&then, &Store::default().raw("secrets/other/b", sealed('2')), &["kms:v2:vault:1 of secrets/a"]);
 }

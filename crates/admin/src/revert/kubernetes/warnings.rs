@@ -6,8 +6,8 @@ use futures::TryStreamExt;
 use quorate_client::Error;
 
 use super::decode::{self, Volume, decode};
-use super::layout::{DEFINITIONS, ObjectId, SERVICES};
-use super::object::{Address, Objects};
+use super::layout::{DEFINITIONS, ObjectId};
+use super::object::Objects;
 use super::owners::{Owner, Owners};
 use super::present::Present;
 
@@ -15,7 +15,6 @@ pub async fn check(objects: &Objects, owners: &Owners, present: &impl Present) -
     let mut warnings = encryption_keys(objects, present).await?;
     warnings.extend(definitions(objects, present).await?);
     warnings.extend(volumes(objects, present).await?);
-    warnings.extend(addresses(objects, present).await?);
     warnings.extend(lost_owners(objects, owners));
     warnings.extend(unreadable(objects));
     Ok(warnings)
@@ -54,8 +53,8 @@ async fn encryption_keys(objects: &Objects, present: &impl Present) -> Result<Ve
     }
     let warnings = unused.into_iter().map(|(key, ids)| {
         format!(
-            "no current object uses the encryption key {key} of {}; first make sure that it is in kube-apiserver's \
-             EncryptionConfiguration, or listing that kind will fail for the whole cluster",
+            "no current object uses the encryption key {key} of {}; first make sure that kube-apiserver's \
+             EncryptionConfiguration or its KMS still has it, or listing that kind will fail for the whole cluster",
             summarize(ids)
         )
     });
@@ -68,7 +67,9 @@ async fn definitions(objects: &Objects, present: &impl Present) -> Result<Vec<St
     for (name, ids) in needed {
         let ids = summarize(ids);
         match present.get(&format!("{DEFINITIONS}/{name}")).await? {
-            None => warnings.push(format!("the CRD {name} is missing; install it, or Kubernetes will not see {ids}")),
+            None => warnings.push(format!(
+                "the CRD {name} is missing; install it with the versions that it had, or Kubernetes will not see {ids}"
+            )),
             Some(kv) if decode::metadata(&kv.value).is_some_and(|crd| crd.is_terminating()) => warnings.push(format!(
                 "the CRD {name} is being deleted, which would delete {ids} too; wait, and install it again first"
             )),
@@ -110,29 +111,6 @@ async fn volumes(objects: &Objects, present: &impl Present) -> Result<Vec<String
     Ok(warnings)
 }
 
-async fn addresses(objects: &Objects, present: &impl Present) -> Result<Vec<String>, Error> {
-    let mut wanted = BTreeMap::new();
-    for (id, service) in objects {
-        wanted.extend(service.addresses.iter().map(|address| (address, &id.name)));
-    }
-    let mut warnings = Vec::new();
-    if wanted.is_empty() {
-        return Ok(warnings);
-    }
-    let mut services = present.list(SERVICES).await?;
-    while let Some((holder, value)) = services.try_next().await? {
-        for address in Address::of_service(&value) {
-            if let Some(name) = wanted.get(&address) {
-                warnings.push(format!(
-                    "the {address} of Service {name} now belongs to {holder}; recreate one of the two Services with \
-                     another, or traffic may reach the wrong one"
-                ));
-            }
-        }
-    }
-    Ok(warnings)
-}
-
 fn lost_owners(objects: &Objects, owners: &Owners) -> Vec<String> {
     let orphans =
         objects.iter().filter(|(_, object)| object.owners.iter().all(|owner| owners[&owner.uid] == Owner::Gone));
@@ -141,7 +119,7 @@ fn lost_owners(objects: &Objects, owners: &Owners) -> Vec<String> {
     let warnings = group(by_owner).into_iter().map(|((kind, name), ids)| {
         format!(
             "the owner {kind} {name} is missing or has a new UID, so Kubernetes will delete {} again; revert the \
-             owner's key first",
+             owner's key first, with --exact",
             summarize(ids)
         )
     });
@@ -155,7 +133,7 @@ fn unreadable(objects: &Objects) -> Option<String> {
         objects.iter().filter(|(id, object)| object.uid.is_none() && !is_leaf(id)).map(|(id, _)| id).collect();
     (!ids.is_empty()).then(|| {
         format!(
-            "cannot check the owners, volumes and addresses of encrypted or unreadable objects ({}); they are restored \
+            "cannot check the owners, versions, volumes and addresses of encrypted or unreadable objects ({}); they are restored \
              in the usual order of their kinds, so repeat the revert if Kubernetes deletes one again",
             summarize(ids)
         )

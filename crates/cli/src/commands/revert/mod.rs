@@ -23,12 +23,12 @@ use report::Preview;
 /// Arguments of `revert`.
 #[derive(Debug, Clone, Args)]
 #[command(
-    group = ArgGroup::new("point").required(true),
+    group = ArgGroup::new("point"),
     after_help = "Reads the history, or the continuous backup once that is compacted. Keys with a lease are skipped. If a \
                   key changes after the preview, a revert in one transaction writes nothing; a larger one, or one with \
                   --yes, skips that key.\n\nExamples:\n  quorate revert config/ --to-time '10m ago'\n  quorate revert \
                   --exact config/mode --to-revision 1000\n  quorate revert users/ orders/ --to-revision 1000 \
-                  --only-missing\n  quorate revert --kubernetes-namespace shop --to-time '1h ago'"
+                  --only-missing\n  quorate revert --kubernetes-namespace shop"
 )]
 pub struct RevertArgs {
     /// Prefixes of the keys to revert; '' for all keys. For a namespace, kube-apiserver's --etcd-prefix if not /registry
@@ -37,6 +37,7 @@ pub struct RevertArgs {
 
     /// Undo the writes since this time, such as 2026-03-01T14:30:00Z or '10m ago'
     #[arg(long, group = "point", value_name = "TIME", value_parser = crate::moment::past_time)]
+    #[arg(required_unless_present_any = ["to_revision", "kubernetes_namespace"])]
     to_time: Option<SystemTime>,
 
     /// Undo the writes after this revision
@@ -59,7 +60,7 @@ pub struct RevertArgs {
     #[arg(long)]
     include_leased: bool,
 
-    /// Bring back the missing objects of this Kubernetes namespace
+    /// Bring back the missing objects of this Kubernetes namespace, by default as they were before its latest deletion
     #[arg(long, value_name = "NAME")]
     kubernetes_namespace: Option<String>,
 
@@ -140,7 +141,8 @@ impl RevertArgs {
     }
 
     fn revert(&self) -> Result<Revert, CliError> {
-        let point = self.to_time.map_or(Point::Revision(self.to_revision.unwrap_or(0)), Point::Time);
+        let point = self.to_time.map(Point::Time).or(self.to_revision.map(Point::Revision));
+        let point = point.unwrap_or(Point::BeforeDeletion);
         let mut revert = match (&self.kubernetes_namespace, &self.prefixes[..]) {
             (None, keys) if self.exact => Revert::keys(keys.iter().map(|key| key.as_bytes()), point),
             (None, prefixes) => Revert::prefixes(prefixes.iter().map(|prefix| prefix.as_bytes()), point),

@@ -83,6 +83,7 @@ impl Preview<'_> {
             ),
             (&Vec::new(), excluded, "because of --exclude."),
             (&Vec::new(), skipped, "of Events and of objects that controllers create again."),
+            (&Vec::new(), plan.counts.withheld, "of objects that the warnings name."),
         ] {
             for key in names.iter().take(count.min(listed_max) as usize) {
                 line(format!("  skip   {}", plain_or_quoted(key)))?;

@@ -83,7 +83,7 @@ impl ControlPlane {
     }
 
     /// A response that is not JSON is returned as a string.
-    fn request(&self, method: &str, path: &str, body: Option<&Value>) -> Result<Value> {
+    pub fn request(&self, method: &str, path: &str, body: Option<&Value>) -> Result<Value> {
         self.processes.iter().for_each(|process| process.check_running().unwrap());
         let mut curl = Command::new("curl");
         curl.args(["--silent", "--show-error", "--fail-with-body", "--noproxy", "*", "--request", method]);

@@ -48,9 +48,15 @@ async fn a_deleted_namespace_returns_from_the_archive_and_stays() {
     let revert = format!("--kubernetes-namespace shop --to-time {time} --yes");
     let mut watch = plane.store.watch("/registry/", WatchOptions::new().prefix()).await.unwrap();
     let output = plane.revert(&revert).unwrap();
-    for remedied in ["encryption key", "the CRD", "now belongs", "the owner"] {
+    for remedied in ["encryption key", "the CRD", "now belongs", "the owner", "skipping"] {
         assert!(!output.contains(remedied), "{output}");
     }
+    let rival = json!({
+        "metadata": { "name": "rival" },
+        "spec": { "type": "NodePort", "ports": [{ "port": 80, "nodePort": 30080 }] },
+    });
+    let refusal = plane.request("POST", "/api/v1/namespaces/default/services", Some(&rival)).unwrap_err().to_string();
+    assert!(refusal.contains("already allocated"), "{refusal}");
     // Controllers soon update some objects, so the first version of each is compared.
     let mut restored = Objects::new();
     while restored.len() < original.len() {
@@ -79,6 +85,14 @@ async fn a_deleted_namespace_returns_from_the_archive_and_stays() {
     let (_, settled) = quiet_moment(&plane.store).await;
     plane.revert(&revert).unwrap();
     assert_eq!(objects(&plane.store).await, settled);
+
+    // The body that the undo command gives to kubectl deletes no other namespace.
+    let options = output.split_once("To undo: echo '").unwrap().1.split_once('\'').unwrap().0;
+    let options = serde_json::from_str(options).unwrap();
+    plane.create("/api/v1/namespaces/other", json!({}));
+    let refusal = plane.request("DELETE", "/api/v1/namespaces/other", Some(&options)).unwrap_err().to_string();
+    assert!(refusal.contains("Precondition failed"), "{refusal}");
+    plane.request("DELETE", SHOP, Some(&options)).unwrap();
 }
 
 /// Breaks what the namespace needs from outside, reads the preview, and follows its advice except for the volumes.
@@ -97,15 +111,25 @@ async fn check_warnings(plane: &ControlPlane, time: &str) {
         "the cluster IP 10.0.0.80 of Service web now belongs to default/shop",
         "the node port 30080 of Service web now belongs to default/shop",
         "the owner ClusterRole shop is missing",
+        "kube-controller-manager's lease does not show that it has stopped",
     ] {
         assert!(preview.contains(warning), "{warning}: {preview}");
     }
     assert!(!preview.contains("pv-kept") && !preview.contains("unreadable"), "{preview}");
 
     plane.create("/api/v1/namespaces/default/secrets/shop", json!({}));
-    shop::define(plane, "Gadget", "gadgets").await;
+    shop::define(plane, "Gadget", "gadgets", "v2").await;
+    let lease = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/kube-controller-manager";
+    plane.create(lease, json!({ "spec": { "leaseDurationSeconds": 15, "renewTime": "2001-01-01T00:00:00.000000Z" } }));
+    let preview = plane.revert(&format!("--kubernetes-namespace shop --to-time {time} --dry-run")).unwrap();
+    assert!(preview.contains("no longer lists the version v1") && !preview.contains("has stopped"), "{preview}");
+    for path in [lease, &format!("{DEFINITIONS}/gadgets.example.org")] {
+        plane.delete(path);
+        plane.wait_until_gone(path).await;
+    }
+    shop::define(plane, "Gadget", "gadgets", "v1").await;
     plane.delete(RIVAL);
-    plane.revert(&format!("/registry/clusterroles/shop --to-time {time} --yes")).unwrap();
+    plane.revert(&format!("--exact /registry/clusterroles/shop --to-time {time} --yes")).unwrap();
 }
 
 /// The namespace's objects, without those that a revert leaves to the controllers.

@@ -15,7 +15,7 @@ pub async fn create(plane: &ControlPlane) {
     plane.create(SHOP, json!({}));
     let mut custom = Vec::new();
     for (kind, plural) in [("Widget", "widgets"), ("Gadget", "gadgets")] {
-        define(plane, kind, plural).await;
+        define(plane, kind, plural, "v1").await;
         // The Widget owns the Gadget, although its key sorts later.
         let metadata = custom.last().map_or(json!({}), owned_by);
         let object =
@@ -33,16 +33,16 @@ pub async fn create(plane: &ControlPlane) {
     create_workloads(plane).await;
 }
 
-pub async fn define(plane: &ControlPlane, kind: &str, plural: &str) {
+pub async fn define(plane: &ControlPlane, kind: &str, plural: &str, version: &str) {
     let schema = json!({ "openAPIV3Schema": { "type": "object", "x-kubernetes-preserve-unknown-fields": true } });
     let spec = json!({
         "group": "example.org",
         "scope": "Namespaced",
         "names": { "kind": kind, "plural": plural },
-        "versions": [{ "name": "v1", "served": true, "storage": true, "schema": schema }],
+        "versions": [{ "name": version, "served": true, "storage": true, "schema": schema }],
     });
     plane.create(&format!("{DEFINITIONS}/{plural}.example.org"), json!({ "spec": spec }));
-    plane.wait_for(&format!("{CUSTOM}/{plural}"), |_| true).await;
+    plane.wait_for(&format!("/apis/example.org/{version}/{plural}"), |_| true).await;
 }
 
 pub fn service() -> Value {
@@ -107,7 +107,18 @@ async fn create_workloads(plane: &ControlPlane) {
         json!({ "spec": { "replicas": replicas, "selector": { "matchLabels": { "app": app } }, "template": template } })
     };
     plane.create(&format!("{SHOP}/pods/debug"), json!({ "spec": pod }));
-    plane.create(&format!("{APPS}/statefulsets/db"), workload("db", "1", 1));
+    let mut db = workload("db", "1", 1);
+    let claim = json!({ "accessModes": ["ReadWriteOnce"], "resources": { "requests": { "storage": "9Gi" } } });
+    db["spec"]["volumeClaimTemplates"] = json!([{ "metadata": { "name": "data" }, "spec": claim }]);
+    db["spec"]["persistentVolumeClaimRetentionPolicy"] = json!({ "whenDeleted": "Delete" });
+    plane.create(&format!("{APPS}/statefulsets/db"), db);
+    let is_owned = |claim: &Value| claim["metadata"]["ownerReferences"].is_array();
+    plane.wait_for(&format!("{SHOP}/persistentvolumeclaims/data-db-0"), is_owned).await;
+    // Only a Job that is known to have finished returns from the archive.
+    let job = "/apis/batch/v1/namespaces/shop/jobs/done";
+    let template = json!({ "spec": { "restartPolicy": "Never", "containers": pod["containers"] } });
+    plane.create(job, json!({ "spec": { "completions": 0, "template": template } }));
+    plane.wait_for(job, |job| job["status"]["completionTime"].is_string()).await;
     let web = format!("{APPS}/deployments/web");
     plane.create(&web, workload("web", "1", 2));
     plane.wait_for(&web, |deployment| deployment["status"]["replicas"] == 2).await;
