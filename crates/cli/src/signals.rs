@@ -1,5 +1,6 @@
-//! SIGINT and SIGTERM handling for commands that must clean up before they exit.
+//! Signal handling for commands that must clean up before they exit.
 
+use futures::future::select_all;
 use quorate_client::Error;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::timeout;
@@ -7,26 +8,21 @@ use tokio::time::timeout;
 use crate::context::Context;
 use crate::error::CliError;
 
-/// Receives SIGINT and SIGTERM, which then no longer terminate the process.
-pub struct Signals {
-    interrupt: Signal,
-    terminate: Signal,
-}
+/// Receives SIGINT, SIGTERM and the SIGHUP of a terminal that closes, which then no longer terminate the process.
+pub struct Signals(Vec<Signal>);
 
 impl Signals {
-    /// Installs the signal handlers.
+    /// Installs the signal handlers. Under `nohup`, SIGHUP stays ignored.
     pub fn new() -> Result<Self, CliError> {
-        let listen =
-            |kind| signal(kind).map_err(|error| CliError::failed(format!("cannot listen for signals: {error}")));
-        Ok(Signals { interrupt: listen(SignalKind::interrupt())?, terminate: listen(SignalKind::terminate())? })
+        let hangup = quorate_os::is_hangup_delivered().then(SignalKind::hangup);
+        let kinds = [SignalKind::interrupt(), SignalKind::terminate()].into_iter().chain(hangup);
+        let signals = kinds.map(signal).collect::<Result<_, _>>();
+        signals.map(Signals).map_err(|error| CliError::failed(format!("cannot listen for signals: {error}")))
     }
 
     /// Waits for the next signal.
     pub async fn next(&mut self) {
-        tokio::select! {
-            _ = self.interrupt.recv() => {}
-            _ = self.terminate.recv() => {}
-        }
+        select_all(self.0.iter_mut().map(|signal| Box::pin(signal.recv()))).await;
     }
 }
 

@@ -4,6 +4,7 @@ use crate::ProcessStats;
 use rustix::net::sockopt;
 use rustix::process::{Signal, getpid, getppid, kill_process};
 use std::collections::BTreeMap;
+use std::io::IsTerminal;
 use std::os::fd::AsFd;
 use std::os::unix::net::SocketAddr;
 use std::process::Command;
@@ -29,6 +30,11 @@ pub fn exit_with_parent() -> io::Result<()> {
         kill_process(getpid(), Signal::KILL)
     };
     thread::Builder::new().name("quorate-parent".into()).spawn(watch).map(drop)
+}
+
+/// Whether SIGHUP is unlikely to be ignored. `nohup` ignores it, and also takes the output off the terminal.
+pub fn is_hangup_delivered() -> bool {
+    io::stderr().is_terminal()
 }
 
 /// Always fails.

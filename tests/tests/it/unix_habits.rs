@@ -148,15 +148,25 @@ fn ctrl_c_at_a_password_prompt_leaves_the_echo_on() {
 #[test]
 fn a_signal_stops_a_locked_command_only_on_request() {
     let Some(mut home) = with_member() else { return };
-    for (name, flag, expected) in [("a", "", "waiting for the command"), ("b", "--stop-command", "terminated")] {
+    let hold = |home: &mut Home, launcher: &str, flag: &str, name: &str| {
         home.start(&format!(
-            "quorate lock {flag} {name} -- sh -c 'echo held; exec sleep 600' >{name} 2>&1 & echo $! >pid"
+            "{launcher} quorate lock {flag} {name} -- sh -c 'echo held; exec sleep 600' >{name} 2>&1 & echo $! >pid"
         ));
         home.wait_for(&format!("cat {name}"), &["held"]);
-        home.run("kill $(cat pid)");
+    };
+    hold(&mut home, "nohup", "--stop-command", "a");
+    home.run("kill -HUP $(cat pid)");
+    for (name, flag, signal, expected) in [
+        ("b", "", "TERM", "waiting for the command"),
+        ("c", "", "HUP", "waiting for the command"),
+        ("d", "--stop-command", "TERM", "terminated"),
+        ("e", "--stop-command", "HUP", "terminated"),
+    ] {
+        hold(&mut home, "env --default-signal=HUP", flag, name);
+        home.run(&format!("kill -{signal} $(cat pid)"));
         home.wait_for(&format!("cat {name}"), &[expected]);
     }
-    assert_eq!(home.run("quorate get --prefix '' --keys-only | cut -c 1").trim(), "a");
+    assert_eq!(home.run("echo $(quorate get --prefix '' --keys-only | cut -c 1)").trim(), "a b c");
 }
 
 #[test]

@@ -33,7 +33,7 @@ pub struct LockArgs {
     #[arg(long, default_value_t = 10, value_parser = parse_ttl, value_name = "SECONDS")]
     ttl: i64,
 
-    /// Send SIGTERM to the command when the lock is lost, or when this process gets SIGINT or SIGTERM
+    /// Send SIGTERM to the command when the lock is lost, or when this process gets SIGINT, SIGTERM or SIGHUP
     #[arg(long, requires = "command")]
     stop_command: bool,
 }
