@@ -32,9 +32,7 @@ use crate::demo::DemoArgs;
 use crate::help;
 
 const AFTER_HELP: &str = "\
-Global options can also be set with QUORATE_<NAME> or ETCDCTL_<NAME> environment variables, such as \
-QUORATE_ENDPOINTS. The command line takes precedence, then QUORATE_, then ETCDCTL_, then the context. Commands can \
-be abbreviated to any unique prefix: `quorate mem list`.
+A command can be abbreviated to any unique prefix: `quorate mem list`.
 
 Exit codes:
   0    success
@@ -45,13 +43,6 @@ Exit codes:
   5    watch or snapshot interrupted
   6    `apply --check` found a difference
   128  missing, extra or malformed arguments";
-
-/// The commands in the order of the help, the manual and the completions.
-const ORDER: &str = "
-    server config init context status top ui cert demo put get del ls history diff revert du txn watch export import
-    compaction lease apply auth user role lock elect keyspace recover trash member endpoint alarm defrag snapshot
-    backup hashkv debug move-leader downgrade check make-mirror migrate gateway grpc-proxy options man version
-    completion";
 
 /// A replicated key-value database compatible with etcd's API.
 #[derive(Debug, Parser)]
@@ -273,8 +264,14 @@ pub fn parse(arguments: &[OsString]) -> Result<Invocation, ExitCode> {
             let flags = given.filter_map(clap::Arg::get_long).map(str::to_owned).collect();
             Ok(Invocation { command: cli.command, context: Context::from_command_line(cli.options, flags) })
         }
-        Err(error) if is_help(&error) && help::wants_short(arguments) => {
-            let text = help::short(self::command(), &subcommand_path(&command, arguments));
+        Err(error) if is_help(&error) => {
+            let path = subcommand_path(&command, arguments);
+            let text = if help::wants_short(arguments) {
+                help::short(self::command(), &path)
+            } else {
+                let text = if path.is_empty() { help::commands(&self::command()) } else { error.render().to_string() };
+                format!("{}\n\n{}", text.trim_end(), help::GLOBAL_OPTIONS_HINT)
+            };
             if error.use_stderr() {
                 eprintln!("{text}");
             } else {
@@ -366,7 +363,7 @@ fn definition() -> Command {
     let command = Cli::command()
         .mut_subcommand("keyspace", |command| in_order(command, keyspace::ORDER))
         .mut_subcommand("check", |command| in_order(command, check::ORDER));
-    in_order(command, ORDER)
+    in_order(command, &help::command_order())
 }
 
 /// Sorts the subcommands, which two crates declare. The help follows `display_order`. Completions follow clap's own
@@ -376,8 +373,10 @@ fn in_order(command: Command, names: &str) -> Command {
     names.fold(command, |command, (position, name)| command.mut_subcommand(name, |named| named.display_order(position)))
 }
 
+/// The parser. Its help leaves the global options to `quorate options`.
 pub(crate) fn command() -> Command {
-    with_environment(with_go_flag_syntax(definition()), |name| std::env::var_os(name))
+    let command = definition().mut_args(|option| if option.is_global_set() { option.hide(true) } else { option });
+    with_environment(with_go_flag_syntax(command), |name| std::env::var_os(name))
 }
 
 /// Whether the option was given on the command line, before or after the subcommand.
@@ -462,7 +461,7 @@ async fn dispatch(command: Commands, context: &Context) -> Result<(), CliError> 
         Commands::Migrate(args) => args.run(context).await,
         Commands::Gateway(command) => command.run(context).await,
         Commands::GrpcProxy(command) => command.run(context).await,
-        Commands::Options => print_options(),
+        Commands::Options => print_line(help::global_options(&with_go_flag_syntax(definition()))),
         Commands::Man(args) => write_manual(&args.directory),
         Commands::Version => crate::commands::version::print(),
         Commands::Completion(args) => {
@@ -471,22 +470,6 @@ async fn dispatch(command: Commands, context: &Context) -> Result<(), CliError> 
             write(&script, std::io::stdout().lock())
         }
     }
-}
-
-/// Prints the global options.
-fn print_options() -> Result<(), CliError> {
-    let mut command = definition();
-    command.build();
-    print_line("The following options can be passed to any command:\n")?;
-    for option in command.get_arguments().filter(|option| option.get_long().is_some_and(|name| name != "help")) {
-        let short = option.get_short().map_or_else(|| "    ".to_owned(), |short| format!("-{short}, "));
-        let long = option.get_long().unwrap_or_default();
-        print_line(format_args!(
-            "  {short}--{long:<24} {}",
-            option.get_help().map(ToString::to_string).unwrap_or_default()
-        ))?;
-    }
-    Ok(())
 }
 
 /// Writes `quorate.1`, and `quorate-<command>.1` for each command.
@@ -517,7 +500,10 @@ mod tests {
     fn every_command_has_its_place_in_the_order() {
         let root = definition();
         let group = |name| root.find_subcommand(name).unwrap();
-        for (command, order) in [(&root, ORDER), (group("keyspace"), keyspace::ORDER), (group("check"), check::ORDER)] {
+        let order = help::command_order();
+        for (command, order) in
+            [(&root, order.as_str()), (group("keyspace"), keyspace::ORDER), (group("check"), check::ORDER)]
+        {
             let names: Vec<&str> = command.get_subcommands().map(Command::get_name).collect();
             assert_eq!(names, order.split_whitespace().collect::<Vec<_>>());
         }

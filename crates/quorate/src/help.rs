@@ -1,4 +1,5 @@
-//! The output of `-h`, which fits a terminal of 80 by 24. clap renders the complete help for `--help`.
+//! The help. `-h` fits a terminal of 80 by 24, and `--help` is complete except for the global options, which
+//! `quorate options` lists. clap renders a command's `--help`.
 
 use clap::{Arg, Command};
 use quorate_cli::output::columns::paragraph;
@@ -11,7 +12,7 @@ const LINES_MAX: usize = 23;
 /// A label that is wider than this gets a line of its own.
 const LABEL_COLUMNS_MAX: usize = 30;
 
-/// The top-level commands by topic. Any others are listed after these.
+/// The top-level commands by topic, in the order of the help, the manual and the completions.
 const TOPICS: &[(&str, &str)] = &[
     ("Set up", "demo init server context cert config"),
     ("Keys", "put get del ls history diff revert du txn watch lease lock elect"),
@@ -20,16 +21,27 @@ const TOPICS: &[(&str, &str)] = &[
     ("Maintain", "compaction defrag recover trash move-leader downgrade hashkv debug"),
     ("Copy", "backup snapshot export import migrate make-mirror"),
     ("Proxy", "gateway grpc-proxy"),
+    ("Other", "options man version completion"),
 ];
 
-const OVERVIEW_END: &str = "
+const USAGE: &str = "Usage: quorate [OPTIONS] <COMMAND>";
+
+const COMMON_OPTIONS: &str = "
   --context <NAME>          A cluster saved with `quorate context`
   --endpoints <ADDRESSES>   Or its members' addresses [default: 127.0.0.1:2379]
   --keyspace <NAME>         Keyspace to use instead of the default one
-  -w, --write-out <FORMAT>  simple, json, table, fields or protobuf
+  -w, --write-out <FORMAT>  simple, json, table, fields or protobuf";
 
+const OVERVIEW_END: &str = "
 Try `quorate demo` for a local cluster, or `quorate init -h` for a secure one.
-`quorate COMMAND -h` explains a command, and `quorate --help` lists everything.";
+`quorate COMMAND -h` explains a command, and `quorate --help` describes all.";
+
+/// The last line of every `--help`.
+pub const GLOBAL_OPTIONS_HINT: &str = "`quorate options` lists the options that every command takes.";
+
+const VARIABLES: &str = "\
+Each option can also be set with a variable QUORATE_<NAME> or ETCDCTL_<NAME>, such as QUORATE_ENDPOINTS. The command \
+line takes precedence, then QUORATE_, then ETCDCTL_, then the context.";
 
 /// The server has too many options to name them all.
 pub const SERVER: &str = "\
@@ -82,16 +94,43 @@ fn subcommands(command: &Command) -> impl Iterator<Item = &Command> {
     command.get_subcommands().filter(|command| !command.is_hide_set() && command.get_name() != "help")
 }
 
+/// The names of all top-level commands, separated by spaces.
+pub fn command_order() -> String {
+    TOPICS.iter().map(|(_, names)| *names).collect::<Vec<_>>().join(" ")
+}
+
 fn overview(root: &Command) -> String {
-    let mut lines = vec![about(root), String::new(), "Usage: quorate [OPTIONS] <COMMAND>".to_owned(), String::new()];
-    let mut others: Vec<&str> = subcommands(root).map(Command::get_name).collect();
+    let mut lines = vec![about(root), String::new(), USAGE.to_owned(), String::new()];
     for (topic, names) in TOPICS {
-        let names: Vec<&str> = names.split(' ').filter(|name| others.contains(name)).collect();
-        others.retain(|name| !names.contains(name));
-        lines.extend(paragraph(&format!("  {topic:<10}"), &names.join(", "), COLUMNS));
+        lines.extend(paragraph(&format!("  {topic:<10}"), &names.replace(' ', ", "), COLUMNS));
     }
-    lines.extend(paragraph("  Other     ", &others.join(", "), COLUMNS));
-    lines.push(OVERVIEW_END.to_owned());
+    lines.extend([COMMON_OPTIONS, OVERVIEW_END].map(str::to_owned));
+    lines.join("\n")
+}
+
+/// The output of `quorate --help`.
+pub fn commands(root: &Command) -> String {
+    let mut lines = vec![about(root), String::new(), USAGE.to_owned()];
+    let width = subcommands(root).map(|command| command.get_name().len()).max().unwrap_or(0);
+    for (topic, names) in TOPICS {
+        lines.push(format!("\n{topic}:"));
+        for command in names.split(' ').filter_map(|name| root.find_subcommand(name)) {
+            lines.extend(paragraph(&format!("  {:<width$}  ", command.get_name()), &about(command), COLUMNS));
+        }
+    }
+    lines.push(format!("\nCommon options:{COMMON_OPTIONS}\n"));
+    lines.extend(root.get_after_help().map(ToString::to_string));
+    lines.join("\n")
+}
+
+/// The output of `quorate options`.
+pub fn global_options(root: &Command) -> String {
+    let options = root.get_arguments().filter(|option| option.is_global_set() && !option.is_hide_set());
+    let entries: Vec<Entry> = options.map(Entry::of_argument).collect();
+    let mut lines = vec!["The following options can be passed to any command:".to_owned()];
+    lines.extend(list(&entries, entries.len()));
+    lines.push(String::new());
+    lines.extend(paragraph("", VARIABLES, COLUMNS));
     lines.join("\n")
 }
 
@@ -137,9 +176,7 @@ impl Entry {
 
 /// Describes as many entries as fit on the screen, in their order, and only names the rest.
 fn describe(command: &Command, path: &str) -> String {
-    let is_own = |argument: &&Arg| {
-        !argument.is_hide_set() && argument.get_id() != "help" && argument.get_help_heading() != Some("Global options")
-    };
+    let is_own = |argument: &&Arg| !argument.is_hide_set() && argument.get_id() != "help";
     let (positionals, options): (Vec<&Arg>, Vec<&Arg>) =
         command.get_arguments().filter(is_own).partition(|argument| argument.is_positional());
     let mut entries: Vec<Entry> = subcommands(command).map(Entry::of_subcommand).collect();
@@ -153,7 +190,7 @@ fn describe(command: &Command, path: &str) -> String {
     }
     let mut end = vec![String::new()];
     end.extend(first_example(command));
-    end.extend(paragraph("", &format!("More, and the global options: quorate {path} --help"), COLUMNS));
+    end.extend(paragraph("", &format!("More: `quorate {path} --help` and `quorate options`"), COLUMNS));
 
     let render = |described: usize| [start.clone(), list(&entries, described), end.clone()].concat();
     let fitting = (0..=entries.len()).rev().map(render).find(|lines| lines.len() <= LINES_MAX);
@@ -215,7 +252,7 @@ mod tests {
 
     #[test]
     fn the_fixed_texts_name_options_that_exist() {
-        for (text, command) in [(SERVER, quorate_server::command()), (OVERVIEW_END, cli::command())] {
+        for (text, command) in [(SERVER, quorate_server::command()), (COMMON_OPTIONS, cli::command())] {
             let named = text.split([' ', ',', '\n', '`']).filter_map(|word| word.strip_prefix("--"));
             for name in named.filter(|name| *name != "help") {
                 assert!(command.get_arguments().any(|option| option.get_long() == Some(name)), "--{name}");

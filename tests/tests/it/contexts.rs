@@ -163,14 +163,16 @@ fn connection_errors_keep_their_text_and_get_a_hint() {
 fn only_the_short_flag_shortens_the_help() {
     let Some(user) = User::new() else { return };
     for (command, short, long) in [
-        ("", "Set up", "--keepalive-time"),
+        ("", "Set up", "Exit codes"),
         ("server ", "--join", "--max-txn-ops"),
-        ("-w json mem add ", "quorate member add", "--keepalive-time"),
+        ("-w json mem add ", "quorate member add", "options that every command takes"),
     ] {
         let text = user.expect(&format!("{command}-h"), 0, short);
         assert!(text.lines().count() < 24 && !text.contains(long), "{text}");
-        user.expect(&format!("{command}--help"), 0, long);
+        let text = user.expect(&format!("{command}--help"), 0, long);
+        assert!(!text.contains("--dial-timeout"), "{text}");
     }
+    user.expect("options", 0, "--dial-timeout");
 }
 
 #[test]
