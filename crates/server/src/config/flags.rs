@@ -543,7 +543,7 @@ pub const FLAGS: &[Flag] = &[
         "1000000",
         Integer,
         Limits,
-        "Maximum number of watchers on this member; further ones are rejected",
+        "Maximum number of watchers of each keyspace on this member; further ones are rejected",
     ),
     used(
         "max-leases",
