@@ -16,7 +16,12 @@
 //! # }
 //! ```
 //!
-//! [`Db`] is the handle for data. An embedded node returns the same type. [`Client`] also administers the cluster.
+//! Use [`Db`] for data: keys, typed values, transactions, watches, locks and elections. An embedded node returns the
+//! same type. The other ways to read and write have narrower purposes:
+//!
+//! - [`Client`] administers the cluster. Its data methods are for programs that were written before `Db`.
+//! - [`store::Store`] is the trait under `Db`, and adds explicit leases and compaction.
+//! - [`raw`] has every RPC with its protobuf messages, for an option that `Db` lacks.
 //!
 //! # Behaviour
 //!
@@ -36,9 +41,6 @@
 //! - **Authentication** is repeated automatically when a token expires. See [`ConnectOptions::user`].
 //! - **TLS** is used for `https` endpoints, and certificates are reloaded when their files change. See
 //!   [`ConnectOptions::tls`], or [`ConnectOptions::dialer`] for a custom transport.
-//!
-//! The methods of [`Client`] cover what most applications need. The [`raw`] module exposes every RPC with its protobuf
-//! messages.
 
 mod auth;
 mod browse;
@@ -109,3 +111,7 @@ pub use tonic::Code;
 pub use txn::{Compare, Is, Op, OpResponse, Txn, TxnResponse};
 pub use undelete::UndeleteOptions;
 pub use watch::{Batch, Event, EventKind, Watch, WatchOptions};
+
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+struct Readme;

@@ -19,7 +19,11 @@
 //! `Db` is the data: keys, typed values, transactions, watches, mirrors and locks. The remote client returns the same
 //! type, so code that uses it runs both ways.
 //!
-//! Below it, [`Keyspace`] takes the request options in [`kv`], and needs no optional feature.
+//! The other ways to read and write have narrower purposes:
+//!
+//! - [`Keyspace`], with the options in [`kv`], is for a build without the `store` feature, which has no `Db`.
+//! - `Node`'s own data methods are for programs that were written before `Db`. They reach only the default keyspace,
+//!   and never forward a call.
 //!
 //! # Data paths
 //!
@@ -108,3 +112,7 @@ pub use snapshot::{
     EtcdRestoreLog, HashedSnapshot, ReplicaSnapshot, SNAPSHOT_CONTEXT, SnapshotReader, SnapshotStatus, etcd_members,
     snapshot_status, snapshot_status_with,
 };
+
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+struct Readme;

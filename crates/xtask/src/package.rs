@@ -105,4 +105,20 @@ mod tests {
             assert!(std::fs::read(&path).is_ok_and(|text| text == licence), "link {} to ours", path.display());
         }
     }
+
+    /// Neither can be corrected once a version is published.
+    #[test]
+    fn every_published_crate_has_a_readme_and_pins_the_others() {
+        let metadata = metadata(&["--no-deps"]).unwrap();
+        for package in packages(&metadata).filter(|package| package["publish"].is_null()) {
+            let name = text(&package["name"]);
+            let readme = Path::new(text(&package["manifest_path"])).with_file_name(text(&package["readme"]));
+            assert!(readme.is_file(), "{name} has no README");
+            for dependency in package["dependencies"].as_array().unwrap() {
+                if dependency["path"].is_string() && dependency["kind"] != "dev" {
+                    assert_eq!(dependency["req"], format!("={VERSION}"), "{name} depends on {}", dependency["name"]);
+                }
+            }
+        }
+    }
 }
