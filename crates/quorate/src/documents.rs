@@ -22,6 +22,7 @@ const ABSENT: &[&str] = &["etcdutl migrate"];
 
 /// Development tools that `cargo xtask` runs. Each declares its flags as fields with `#[arg(long)]`.
 const DEV_TOOLS: &[&str] = &[
+    "tests/src/bin/quorate-incidents.rs",
     "tests/sim/src/main.rs",
     "tests/src/bin/quorate-chaos.rs",
     "benches/src/commands/compare.rs",
