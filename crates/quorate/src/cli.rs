@@ -297,6 +297,7 @@ fn with_synonyms(mut error: clap::Error) -> clap::Error {
     let commands: &[&str] = match context(&error, ContextKind::InvalidSubcommand) {
         "undo" | "rollback" => &["quorate revert"],
         "undelete" => &["quorate keyspace undelete", "quorate revert"],
+        "restore" => &["quorate backup restore", "quorate snapshot restore", "quorate keyspace restore"],
         _ => return error,
     };
     let commands = commands.iter().map(ToString::to_string).collect();
@@ -535,9 +536,12 @@ mod tests {
 
     #[test]
     fn the_name_of_a_feature_leads_to_its_command() {
-        for (word, expected) in
-            [("undo", "'quorate revert'"), ("undelete", "'quorate keyspace undelete'"), ("histroy", "'history'")]
-        {
+        for (word, expected) in [
+            ("undo", "'quorate revert'"),
+            ("undelete", "'quorate keyspace undelete'"),
+            ("restore", "'quorate backup restore'"),
+            ("histroy", "'history'"),
+        ] {
             let said = with_synonyms(command().try_get_matches_from(["quorate", word, "-h"]).unwrap_err()).to_string();
             assert!(said.contains(expected), "{said}");
         }
