@@ -128,6 +128,8 @@ fn every_documented_flag_exists() {
                 "helm ",
                 "helm install ",
                 "skopeo ",
+                "curl ",
+                "aws ",
             ];
             !is_cargo && !others.iter().any(|program| line.contains(program))
         });

@@ -62,7 +62,7 @@ async fn a_filling_quota_warns_before_the_alarm() {
     let client = Client::connect(cluster.endpoints(), ConnectOptions::new().timeout(WAIT_TIMEOUT)).await.unwrap();
     client.put("large", vec![0u8; 600_000], None).await.unwrap();
     let flags = ["--warning-disk=50", "--critical-disk=100"];
-    checker.wait_for(&flags, WARNING, "% of its quota. Delete keys");
+    checker.wait_for(&flags, WARNING, "% of its quota. Raise the");
     checker.wait_for(&["--warning-disk=0", "--critical-disk=0"], CRITICAL, "% of its data disk. Enlarge the disk");
     assert!(client.put("larger", vec![0u8; 600_000], None).await.unwrap_err().is_no_space());
     checker.wait_for(&[], CRITICAL, "QUORATE CRITICAL - member m0 has a NOSPACE alarm");

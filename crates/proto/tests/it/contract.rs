@@ -162,8 +162,14 @@ fn encode(contract: &Contract, name: &str, pick: usize, depth: usize) -> Vec<u8>
         return out;
     }
     let fields = &contract.messages[name];
-    for field in fields {
-        let variants: Vec<&Field> = fields.iter().filter(|f| f.oneof.is_some() && f.oneof == field.oneof).collect();
+    let variants_of = |field: &Field| -> Vec<&Field> {
+        fields.iter().filter(|other| other.oneof.is_some() && other.oneof == field.oneof).collect()
+    };
+    // prost writes the fields in the order of their numbers, and a oneof at its lowest.
+    let mut ordered: Vec<&Field> = fields.iter().collect();
+    ordered.sort_by_key(|field| variants_of(field).iter().map(|variant| variant.number).min().unwrap_or(field.number));
+    for field in ordered {
+        let variants = variants_of(field);
         if !variants.is_empty() && variants[pick % variants.len()].number != field.number {
             continue;
         }

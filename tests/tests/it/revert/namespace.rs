@@ -61,7 +61,8 @@ async fn an_interrupted_revert_is_finished_without_pauses_once_the_controllers_h
     let Some((_cluster, cli, db)) = start(ClusterSpec::new(1)).await else { return };
     put(&db, "namespaces/shop", json!({})).await;
     for link in 0..LINKS {
-        let owners = Vec::from_iter(link.checked_sub(1).map(|owner| json!({ "uid": owner.to_string() })));
+        let reference = |name: String| json!({ "apiVersion": "v1", "kind": "Secret", "name": name, "uid": name });
+        let owners = Vec::from_iter(link.checked_sub(1).map(|owner| reference(owner.to_string())));
         put(&db, &format!("secrets/shop/{link}"), json!({ "metadata": { "ownerReferences": owners } })).await;
     }
     cli.run("del /registry/ --prefix");
