@@ -270,7 +270,7 @@ mod slow {
         if Quorate::find().is_none() {
             return;
         }
-        let mut cluster = SecureCluster::with_users().await;
+        let mut cluster = SecureCluster::with_users_and_flags(&["--peer-cert-allowed-cn=server"]).await;
         let checker = Checker::new(&[cluster.endpoint(0)]);
         let [ca, cert, key] = ["ca.pem", "client.pem", "client.key"].map(|name| cluster.file(name));
         // The CA signed this certificate, but no user has its name.

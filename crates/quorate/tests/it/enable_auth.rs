@@ -21,11 +21,25 @@ mod slow {
     use super::*;
 
     #[test]
-    fn a_learner_accepts_no_client_until_authentication_is_on() {
+    fn a_standby_enables_authentication_before_it_accepts_a_client() {
         let flags = ["--client-cert-auth", "--join=FIRST", "--cluster-size=1"];
         let mut site = Site::mutual_tls(&flags);
         site.ok("put k v");
         let url = site.start_with_tls(&[flags.as_slice(), &["--enable-auth"]].concat());
+        site.options[0] = format!("--endpoints={url}");
+        site.cluster.process(1).wait_until("the standby to reject a stranger", || {
+            let output = site.run("get k --consistency=s");
+            assert!(!output.status.success(), "{output:?}");
+            String::from_utf8_lossy(&output.stderr).contains("permission denied")
+        });
+        assert_eq!(site.ok(&format!("{AS_ROOT} get k")), "k\nv\n");
+    }
+
+    #[test]
+    fn a_learner_accepts_no_client_until_authentication_is_on() {
+        let mut site = Site::mutual_tls(&["--client-cert-auth"]);
+        site.ok("put k v");
+        let url = site.start_learner_with_tls(&["--client-cert-auth", "--enable-auth"]);
         let learner = site.cluster.process(1);
         learner.wait_until("the learner to wait", || learner.log().contains("waiting for a voter to enable"));
         let mut at_learner = site.options.clone();

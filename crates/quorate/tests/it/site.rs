@@ -50,8 +50,21 @@ impl Site {
 
     /// Starts another member and returns its client URL. In `flags`, `FIRST` stands for the first member's peer URL.
     pub fn start_with_tls(&mut self, flags: &[&str]) -> String {
-        let member = self.cluster.len();
         self.cluster.add_on_loopback().unwrap().client.scheme = "https";
+        self.run_last_with_tls(flags)
+    }
+
+    /// Adds a second member as a learner, starts it and returns its client URL.
+    pub fn start_learner_with_tls(&mut self, flags: &[&str]) -> String {
+        self.cluster.add_on_loopback().unwrap().client.scheme = "https";
+        let peer_url = self.cluster.peer_url(1);
+        self.ok(&format!("member add m1 --learner --peer-urls={peer_url}"));
+        let members = format!("--initial-cluster=m0=FIRST,m1={peer_url}");
+        self.run_last_with_tls(&[flags, &[&members, "--initial-cluster-state=existing"]].concat())
+    }
+
+    fn run_last_with_tls(&mut self, flags: &[&str]) -> String {
+        let member = self.cluster.len() - 1;
         let first = self.cluster.peer_url(0);
         let mut server = Self::server(self.cluster.dir());
         server.args(self.cluster.member(member).flags());

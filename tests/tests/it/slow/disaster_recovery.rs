@@ -159,8 +159,8 @@ fn the_old_members_return_after_a_recovery_and_after_a_restore() {
     let health = cluster.eventually(1, "(quorate check health || true) | grep 'on n2, n3 is out of service'");
     cluster.site.run(&cluster.script(2, "if quorate --command-timeout 2s put second cluster; then exit 1; fi"));
 
-    let timeline = health.split(" on n1 serves").next().and_then(|before| before.rsplit(' ').next()).unwrap();
-    cluster.site.run(&cluster.script(1, &format!("quorate recover --keep {timeline} --yes")));
+    assert!(health.contains("side on n1 serves"), "{health}");
+    cluster.site.run(&cluster.script(1, "quorate recover --keep n1 --yes"));
     assert_eq!(cluster.eventually(2, "quorate get only --print-value-only"), "restored\n");
     let entry = cluster.eventually(1, "quorate trash list | grep team-a | grep -oE '\\b[0-9a-f]{12}\\b'");
     cluster.site.run(&cluster.script(1, &format!("quorate trash restore {} old-team-a --replicas 1", &entry[..12])));

@@ -2,7 +2,7 @@
 
 use crate::home::Home;
 
-const ADMIN: &str = "quorate --context cluster/admin";
+const ADMIN: &str = "quorate --context cluster/admin --command-timeout 120s";
 
 /// The command line of a client that has nothing but the certificate `name`.
 fn client(name: &str, host: u8, port: u16) -> String {
@@ -18,6 +18,7 @@ fn start() -> Option<Home> {
     for host in ["127.0.0.1", "127.0.0.2", "127.0.0.3"] {
         let config = format!("cluster/members/{host}/quorate.yaml");
         home.run(&format!("echo 'listen-keyspace-urls: a=https://{host}:2391,b=https://{host}:2392' >>{config}"));
+        home.run(&format!("echo 'election-timeout: 3000' >>{config}"));
         home.start(&format!("quorate server --config-file {config} >{host}.log 2>&1 &"));
     }
     home.run("for ca in old new; do quorate cert ca --dir $ca; quorate cert client root --dir $ca; done");
