@@ -24,8 +24,11 @@ pub mod urls;
 pub(crate) mod version;
 
 /// While this lease exists, the keyspace's writes are copies of older ones, so their times say nothing about the past.
-pub(crate) const MIGRATION_LEASE: quorate_core::LeaseId =
-    quorate_core::LeaseId::new(quorate_client::store::provider::MIGRATION_LEASE);
+pub(crate) const MIGRATION_LEASE: quorate_core::LeaseId = quorate_core::LeaseId::new(0x6d69_6772_6174_6500);
+
+// The client is an optional dependency, so it cannot define the ID for both.
+#[cfg(feature = "store")]
+const _: () = assert!(MIGRATION_LEASE.get() == quorate_client::store::provider::MIGRATION_LEASE);
 
 /// Delay before a write to a full disk is retried.
 pub(crate) const DISK_FULL_BACKOFF: std::time::Duration = std::time::Duration::from_millis(500);
