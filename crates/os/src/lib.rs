@@ -5,17 +5,18 @@
 //!
 //! Internal: these items may change in any release.
 
+#[cfg(feature = "system")]
 pub mod files;
-#[cfg(target_os = "linux")]
+#[cfg(all(feature = "system", target_os = "linux"))]
 mod linux;
-#[cfg(any(test, not(target_os = "linux")))]
+#[cfg(all(feature = "system", any(test, not(target_os = "linux"))))]
 #[cfg_attr(target_os = "linux", allow(dead_code, reason = "compiled with the tests so that it is checked on Linux"))]
 mod portable;
 pub mod resolver;
 
-#[cfg(target_os = "linux")]
+#[cfg(all(feature = "system", target_os = "linux"))]
 pub use linux::*;
-#[cfg(not(target_os = "linux"))]
+#[cfg(all(feature = "system", not(target_os = "linux")))]
 pub use portable::*;
 
 /// Resource usage and limits of this process.
@@ -39,6 +40,7 @@ pub struct ProcessStats {
 }
 
 /// The machine's name, if it has one.
+#[cfg(feature = "system")]
 pub fn host_name() -> Option<String> {
     rustix::system::uname().nodename().to_str().ok().filter(|name| !name.is_empty()).map(str::to_owned)
 }
