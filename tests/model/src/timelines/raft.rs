@@ -13,7 +13,7 @@ use quorate_proto::fleet_v1::{LogPosition, Standing};
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Rules {
     Timelines,
-    /// With members of `d516861`, which record neither expiry nor retirement, and campaign as soon as they start.
+    /// With members of `dbd96eca`, which record neither expiry nor retirement, and campaign as soon as they start.
     FirstTimelines,
     /// Those of `e691c067`: the cluster ID, the jump in the log, and one check of each append.
     Released,
