@@ -41,6 +41,8 @@ mod times;
 mod view;
 mod write_buffer;
 
+#[doc(hidden)]
+pub use cache::SharedCache;
 pub use check::{EngineCheck, RowFault, ScrubReport, Scrubber, check_engine};
 pub use engine::{
     Batch, DiskSpace, Engine, EngineConfig, EngineKind, EngineUsage, begin_replacement, finish_replacement,

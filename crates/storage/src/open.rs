@@ -1,6 +1,6 @@
 //! Opens a store by loading the index checkpoint and replaying the records that are newer.
 
-use crate::cache::RecordCache;
+use crate::cache::{RecordCache, SharedCache};
 use crate::checkpoint::Lag;
 use crate::compression::{Dictionaries, Trainer};
 use crate::engine::{Batch, Engine, Visit, plain_name};
@@ -45,7 +45,8 @@ impl Store {
         // This only changes anything for format 1, which computed the digests differently.
         state.system = system;
         state.index = index;
-        let generation = Arc::new(Generation::new(engine.clone(), keys, IndexTree::default(), tables, &state, config));
+        let cache = SharedCache::new(config.cache_bytes_max);
+        let generation = Arc::new(Generation::new(engine.clone(), keys, IndexTree::default(), tables, &state, cache));
         *generation.dictionaries.write() = Dictionaries::load(engine.as_ref(), keys, &state.compression)?;
         let (records, bytes) = generation.replay_since_checkpoint(&state, &mut tree)?;
         let mut lag = Lag::default();
@@ -78,6 +79,12 @@ impl Store {
             saved_bytes: AtomicI64::new(saved_bytes),
             persistence: Mutex::new(Persistence::new(state, format, lag, Trainer::new(config), stored_times)),
         })
+    }
+
+    /// Caches the records in `cache` from now on, instead of in a cache of the store's own.
+    #[doc(hidden)]
+    pub fn share_cache(&self, cache: Arc<SharedCache>) {
+        self.generation().cache.move_to(cache);
     }
 }
 
@@ -161,7 +168,7 @@ impl Generation {
         index: IndexTree,
         tables: SystemTables,
         state: &GroupState,
-        config: StoreConfig,
+        cache: Arc<SharedCache>,
     ) -> Self {
         Self {
             engine,
@@ -176,7 +183,7 @@ impl Generation {
                 membership: state.membership.clone(),
                 pins: BTreeMap::new(),
             }),
-            cache: RecordCache::new(config.cache_bytes_max),
+            cache: RecordCache::new(cache),
             times: Mutex::default(),
             dictionaries: RwLock::default(),
             corruption: Mutex::new(None),

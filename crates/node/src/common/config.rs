@@ -81,7 +81,7 @@ pub struct Config {
     /// Size of the engine's page cache. 0, the default, gives redb 8 MiB, and sled 32 MiB. The named keyspaces then share
     /// another 32 MiB.
     pub engine_cache_bytes: usize,
-    /// Size of the cache of frequently read records.
+    /// Size of the cache of frequently read records, which all keyspaces share.
     pub record_cache_bytes: usize,
     /// Capacity of the write buffer, which holds records not yet written to the engine. Apply waits while it is full.
     pub tail_bytes_max: usize,
@@ -166,6 +166,12 @@ pub struct Config {
 }
 
 impl Config {
+    /// One and a half election timeouts, as in etcd.
+    #[doc(hidden)]
+    pub fn lease_ttl_seconds_min(&self) -> i64 {
+        (self.election_timeout.as_millis() * 3 / 2).div_ceil(1000) as i64
+    }
+
     /// The size of the engine's cache. redb reads single pages from the system's cache cheaply, so it needs little.
     pub(crate) fn effective_engine_cache_bytes(&self) -> usize {
         match (self.engine_cache_bytes, self.engine) {

@@ -26,7 +26,6 @@ pub(super) fn replica_config(member: &Config, data_dir: PathBuf, replicas: usize
     Config {
         data_dir,
         engine_cache_bytes: share(engine_cache_bytes, replicas, CACHE_BYTES_MIN),
-        record_cache_bytes: share(member.record_cache_bytes, replicas, CACHE_BYTES_MIN),
         tail_bytes_max: share(member.tail_bytes_max, replicas, WRITE_BUFFER_BYTES_MIN),
         flush_observer: None,
         // Well below the period of the ticks, so that openraft suppresses no heartbeat that a tick asks for.

@@ -7,6 +7,7 @@ use crate::common::config::Config;
 use crate::common::fair_share::Share;
 use crate::common::memory_budget::MemoryBudget;
 use crate::common::permits::Permits;
+use quorate_storage::SharedCache;
 use std::sync::Arc;
 
 /// One keyspace's access to the member's resources.
@@ -16,6 +17,7 @@ pub(crate) struct Resources {
     pub long_reads: Arc<LongReads>,
     pub watch_memory: WatchMemory,
     pub index_memory: Arc<IndexMemory>,
+    pub record_cache: Arc<SharedCache>,
     pub flush_turns: FlushTurns,
     /// The default keyspace has turns of its own, so it never waits for these.
     named_flush_turns: FlushTurns,
@@ -34,6 +36,7 @@ impl Resources {
             },
             long_reads,
             index_memory: IndexMemory::new(if config.quota_bytes < 0 { u64::MAX } else { config.index_bytes_max }),
+            record_cache: SharedCache::new(config.record_cache_bytes),
             flush_turns: FlushTurns::default(),
             named_flush_turns: FlushTurns::default(),
         }
@@ -47,6 +50,7 @@ impl Resources {
             long_reads: self.long_reads.share(),
             watch_memory: self.watch_memory.clone(),
             index_memory: self.index_memory.clone(),
+            record_cache: self.record_cache.clone(),
             flush_turns: self.named_flush_turns.clone(),
             named_flush_turns: self.named_flush_turns.clone(),
         }

@@ -25,7 +25,7 @@ pub(crate) struct Launch<'a> {
     pub keyspace_id: KeyspaceId,
     pub cluster_id: ClusterId,
     pub member: MemberId,
-    /// With this replica's directory and its share of the caches.
+    /// With this replica's directory and its share of the engines' caches.
     pub config: &'a Config,
     pub node_options: &'a NodeOptions,
     /// The store of the default keyspace, unless this is its replica.
@@ -48,6 +48,7 @@ impl Launch<'_> {
     pub async fn start(self) -> Result<(Arc<Replica>, BoxFuture<()>), Error> {
         let id = self.log.id();
         let store = self.hashing.store().clone();
+        store.share_cache(self.resources.record_cache.clone());
         let mut options = group_options(self.config, self.node_options, self.env, &self.resources);
         options.cluster_store = self.cluster_store;
         options.raft.uses_pulses = self.keyspace_id.kind().uses_pulses();

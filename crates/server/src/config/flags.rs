@@ -478,7 +478,13 @@ pub const FLAGS: &[Flag] = &[
         Storage,
         "Size of the storage engine's page cache; 0 selects 8 MiB for redb and 32 MiB for sled",
     ),
-    used("record-cache-bytes", "33554432", Bytes, Storage, "Size of the cache of frequently read records"),
+    used(
+        "record-cache-bytes",
+        "",
+        Bytes,
+        Storage,
+        "Size of the cache of records that all keyspaces share; by default an eighth of the memory, up to 4 GiB",
+    ),
     used(
         "write-buffer-bytes",
         "33554432",

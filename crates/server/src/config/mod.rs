@@ -499,6 +499,16 @@ fn at_most(settings: &Settings, name: &str, max: usize) -> Result<usize, StartEr
     }
 }
 
+/// Only reads fill the cache, so a large one costs nothing until it saves work.
+fn record_cache_bytes(settings: &Settings) -> Result<usize, StartError> {
+    const DEFAULT_BYTES_MAX: u64 = 4 << 30;
+    if !settings.text("record-cache-bytes").is_empty() {
+        return settings.bytes("record-cache-bytes");
+    }
+    let share = quorate_os::allowed_memory_bytes().map(|memory| DEFAULT_BYTES_MAX.min(memory / 8));
+    Ok(share.and_then(|bytes| bytes.try_into().ok()).unwrap_or(Config::default().record_cache_bytes))
+}
+
 fn at_least_one(settings: &Settings, name: &str) -> Result<usize, StartError> {
     match settings.integer(name)? {
         0 => Err(StartError::config(format!("--{name} must be at least 1"))),
@@ -542,7 +552,7 @@ fn read_node(settings: &Settings) -> Result<Config, StartError> {
             &[("redb", EngineKind::Redb), ("sled", EngineKind::Sled), ("memory", EngineKind::Memory)],
         )?,
         engine_cache_bytes: settings.bytes("engine-cache-bytes")?,
-        record_cache_bytes: settings.bytes("record-cache-bytes")?,
+        record_cache_bytes: record_cache_bytes(settings)?,
         tail_bytes_max: at_least_one(settings, "write-buffer-bytes")?,
         wal_segment_bytes: settings.integer("wal-segment-bytes")?,
         wal_keep_bytes: settings.integer("wal-keep-bytes")?,

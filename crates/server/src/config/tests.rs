@@ -26,7 +26,7 @@ fn defaults_match_the_node_defaults() {
     }
     same!(name data_dir wal_dir listen_peer_urls initial_advertise_peer_urls advertise_client_urls initial_cluster);
     same!(initial_cluster_state initial_cluster_token heartbeat_interval election_timeout pre_vote learners_max engine);
-    same!(strict_reconfig_check engine_cache_bytes record_cache_bytes tail_bytes_max wal_segment_bytes wal_keep_bytes);
+    same!(strict_reconfig_check engine_cache_bytes tail_bytes_max wal_segment_bytes wal_keep_bytes);
     same!(quota_bytes txn_ops_max request_bytes_max inflight_bytes_max write_timeout read_timeout unsafe_no_fsync);
     same!(slow_apply watch_progress_interval watch_queue_events_max compaction_batch compaction_pause);
     same!(self_rebuild scrub_bytes_per_second scrub_interval);

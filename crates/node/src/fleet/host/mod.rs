@@ -24,6 +24,7 @@ use crate::raft::Hold;
 use crate::replica::{MaintenancePool, Replica, Restart, keyspace_span, sync_log};
 use futures::future::join_all;
 use quorate_proto::fleet_v1::KeyspaceRecord;
+use starter::Opened;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -36,6 +37,9 @@ const TICK: Duration = Duration::from_secs(1);
 
 /// Quiescent replicas are checked once in this many rounds. Only a read or the scrub can find corruption in one.
 const QUIESCENT_ROUNDS: u32 = 10;
+
+/// How many engines are opened at once. After a crash, each takes several fsyncs.
+const CONCURRENT_STARTS_MAX: usize = 16;
 
 pub(crate) struct Host {
     pub(super) replicas: Arc<Replicas>,
@@ -109,7 +113,7 @@ impl HostLoop {
         }
     }
 
-    async fn reconcile(&mut self, host: &Host) -> Result<(), Error> {
+    async fn reconcile(&mut self, host: &Arc<Host>) -> Result<(), Error> {
         self.round = (self.round + 1) % QUIESCENT_ROUNDS;
         self.check_replicas(host).await?;
         if !self.has_recorded_catalog {
@@ -183,7 +187,7 @@ impl HostLoop {
     }
 
     /// Returns false if replicas remain to be created.
-    async fn apply(&mut self, host: &Host, catalog: &Catalog, may_create: bool) -> Result<bool, Error> {
+    async fn apply(&mut self, host: &Arc<Host>, catalog: &Catalog, may_create: bool) -> Result<bool, Error> {
         let assigned = assigned(catalog, host.replicas.me());
         let files = host.storage.files();
         let existing = blocking(|| files.list())?;
@@ -192,6 +196,7 @@ impl HostLoop {
         self.next_start.retain(|id, _| assigned.contains_key(id));
         host.replicas.start_errors.lock().retain(|id, _| assigned.contains_key(id));
         let mut is_complete = true;
+        let mut due = Vec::new();
         for (id, record) in assigned {
             let is_new = !existing.contains(&id);
             let may_be_deleted = is_new && catalog.predates_forced_cluster(id);
@@ -211,9 +216,15 @@ impl HostLoop {
                 if is_new && !may_create {
                     is_complete = false;
                 } else {
-                    self.start(host, record, id, is_new).await?;
+                    let is_retry = self.next_start.contains_key(&id);
+                    due.push(Start { record: record.clone(), id, is_new, is_retry });
                 }
             }
+        }
+        // New replicas come one at a time, because they compete for the trash and the free space.
+        let (new, existing): (Vec<_>, Vec<_>) = due.into_iter().partition(|start| start.is_new);
+        for starts in existing.chunks(CONCURRENT_STARTS_MAX).chain(new.chunks(1)) {
+            self.start(host, starts).await?;
         }
         host.has_started_replicas.store(true, Ordering::Release);
         deleted.map(|()| is_complete)
@@ -261,18 +272,28 @@ impl HostLoop {
         Ok(wal.groups().into_iter().filter(is_deleted).try_for_each(|id| wal.remove_group(id))?)
     }
 
-    /// Fails only if the node is shutting down.
-    async fn start(&mut self, host: &Host, record: &KeyspaceRecord, id: u32, is_new: bool) -> Result<(), Error> {
+    /// Opens the replicas concurrently, and launches each. Fails only if the node is shutting down.
+    async fn start(&mut self, host: &Arc<Host>, starts: &[Start]) -> Result<(), Error> {
         let _open = host.replicas.lock_open().await?;
-        let started = async {
-            if is_new {
-                host.starter.create(record, id).await?;
-            } else if self.next_start.contains_key(&id) {
-                sync_log(&host.storage.wal.group(id)).await?;
-            }
-            host.starter.start(record, id, &mut self.pool).await
+        let spawn = |start: &Start| {
+            tokio::spawn(start.clone().open(host.clone()).instrument(keyspace_span(&start.record.name)))
         };
-        match started.instrument(keyspace_span(&record.name)).await {
+        let opening: Vec<_> = starts.iter().map(spawn).collect();
+        for (start, opening) in starts.iter().zip(opening) {
+            let launch = async {
+                let opened = opening.await.map_err(Error::fatal)??;
+                host.starter.launch(&start.record, opened, &mut self.pool).await
+            };
+            let started = launch.instrument(keyspace_span(&start.record.name)).await;
+            self.finish_start(host, start, started);
+        }
+        host.replicas.changes.send_replace(());
+        Ok(())
+    }
+
+    fn finish_start(&mut self, host: &Host, start: &Start, started: Result<Arc<Replica>, Error>) {
+        let &Start { ref record, id, is_new, .. } = start;
+        match started {
             Ok(replica) => {
                 tracing::info!(keyspace = record.name, keyspace_id = record.id, replica = id, "started a replica");
                 self.next_start.remove(&id);
@@ -284,7 +305,6 @@ impl HostLoop {
                 if is_unchecked {
                     host.replicas.cluster().peers().timeline_alert.notify_one();
                 }
-                host.replicas.changes.send_replace(());
             }
             Err(error) => {
                 tracing::error!(keyspace = record.name, replica = id, %error, "cannot start a replica");
@@ -293,7 +313,28 @@ impl HostLoop {
                 host.replicas.start_errors.lock().insert(id, error.to_string());
             }
         }
-        Ok(())
+    }
+}
+
+/// A replica that is due to start.
+#[derive(Clone)]
+struct Start {
+    record: Arc<KeyspaceRecord>,
+    id: u32,
+    /// Whether it has no files yet.
+    is_new: bool,
+    /// Whether it has run or failed since the member started.
+    is_retry: bool,
+}
+
+impl Start {
+    async fn open(self, host: Arc<Host>) -> Result<Opened, Error> {
+        if self.is_new {
+            host.starter.create(&self.record, self.id).await?;
+        } else if self.is_retry {
+            sync_log(&host.storage.wal.group(self.id)).await?;
+        }
+        host.starter.open(&self.record, self.id).await
     }
 }
 

@@ -30,6 +30,15 @@ pub(in crate::fleet) struct Starter {
     pub sequence: StartSequence,
 }
 
+/// A replica whose engine is open and consistent with its log.
+pub(in crate::fleet) struct Opened {
+    config: Config,
+    log: GroupLog,
+    store: Arc<Store>,
+    has_run: bool,
+    founder_rank: Option<u32>,
+}
+
 impl Starter {
     pub async fn create(&self, record: &KeyspaceRecord, id: u32) -> Result<(), Error> {
         // The member may have restarted in another zone since the leader chose it.
@@ -43,19 +52,24 @@ impl Starter {
         blocking(|| self.storage.files().create(id, &record.name))
     }
 
-    /// Opens the files of replica `id`, and launches it. Call it in the keyspace's span.
-    pub async fn start(
+    /// Opens the files of replica `id`, which mostly waits for the disk. Call it in the keyspace's span.
+    pub async fn open(&self, record: &KeyspaceRecord, id: u32) -> Result<Opened, Error> {
+        let config = self.storage.replica_config(id);
+        let log = self.storage.wal.group(id);
+        let store = self.open_store(record, &config, &log).await?;
+        let has_run = log.state() != LogState::default();
+        let founder_rank = founding::write_first_entry(&log, &record.founders).await?;
+        Ok(Opened { config, log, store, has_run, founder_rank })
+    }
+
+    /// Starts Raft and the replica's tasks. Call it in the keyspace's span.
+    pub async fn launch(
         &self,
         record: &KeyspaceRecord,
-        id: u32,
+        Opened { config, log, store, has_run, founder_rank }: Opened,
         pool: &mut MaintenancePool,
     ) -> Result<Arc<Replica>, Error> {
         let env = &self.storage.env;
-        let config = self.storage.replica_config(id);
-        let log = self.storage.wal.group(id);
-        let store = self.open(record, &config, &log).await?;
-        let has_run = log.state() != LogState::default();
-        let rank = founding::write_first_entry(&log, &record.founders).await?;
         let resources = self.default.resources.share();
         let launch = Launch {
             keyspace: &record.name,
@@ -77,7 +91,7 @@ impl Starter {
         // Maintenance purges the log, so it must first know whether a backup holds that.
         self.configure(&replica, record);
         pool.spawn(env.as_ref(), maintenance);
-        self.sequence.begin(&replica, has_run, rank);
+        self.sequence.begin(&replica, has_run, founder_rank);
         Ok(replica)
     }
 
@@ -102,7 +116,7 @@ impl Starter {
     }
 
     /// Opens the engine, and makes it consistent with the log.
-    async fn open(&self, record: &KeyspaceRecord, config: &Config, log: &GroupLog) -> Result<Arc<Store>, Error> {
+    async fn open_store(&self, record: &KeyspaceRecord, config: &Config, log: &GroupLog) -> Result<Arc<Store>, Error> {
         let env = &self.storage.env;
         let dir = &config.data_dir;
         blocking(|| env.disk().create_dir_all(dir)).context(dir.display())?;
