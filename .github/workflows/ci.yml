@@ -1,4 +1,4 @@
-# Runs .ci/run on each pull request.
+# Runs .ci/run on each pull request, and builds for macOS and Windows.
 name: CI
 
 on:
@@ -36,3 +36,28 @@ jobs:
           fetch-depth: 0
       - uses: ./.github/actions/setup
       - run: .ci/run
+
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: cargo build --locked --package quorate
+      - name: Write a key and read it
+        run: |
+          target/debug/quorate server --data-dir "$RUNNER_TEMP/data" &
+          target/debug/quorate --command-timeout 60s put greeting hello
+          test "$(target/debug/quorate get greeting --print-value-only)" = hello
+
+  windows:
+    runs-on: windows-2025
+    timeout-minutes: 60
+    env:
+      AWS_LC_SYS_PREBUILT_NASM: "1"
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: cargo build --locked --package quorate-client

@@ -74,8 +74,13 @@ impl Method {
 
     /// Whether a follower would have to ask the leader.
     fn is_faster_at_leader(self) -> bool {
-        const PATHS: [&str; 4] =
-            ["/etcdserverpb.KV/", "/etcdserverpb.Lease/", "/quorate.v1.Browse/", "/quorate.v1.Past/"];
+        const PATHS: [&str; 5] = [
+            "/etcdserverpb.KV/",
+            "/etcdserverpb.Lease/",
+            "/quorate.v1.Browse/",
+            "/quorate.v1.Past/",
+            "/quorate.v1.ChangeLog/",
+        ];
         self.needs_leader && PATHS.iter().any(|prefix| self.path.starts_with(prefix))
     }
 

@@ -1,14 +1,12 @@
 //! Resolves and dials endpoints.
 
-use std::ffi::OsString;
 use std::io;
 use std::net::SocketAddr;
-use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
 use quorate_os::resolver::lookup_host;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::TcpStream;
 
 use crate::patience::Step;
 use crate::{Endpoint, race, without_zone};
@@ -69,7 +67,7 @@ impl Endpoint {
                 dial_tcp(self.resolve().await?, without_zone(host), tls, configure).await
             }
             Self::Unix { path, .. } => {
-                let connect = || UnixStream::connect(socket_path(path));
+                let connect = || connect_unix(path);
                 let file = path.file_name().unwrap_or_default().to_string_lossy();
                 let name = file.rsplit_once(':').map_or(&*file, |(name, _)| name);
                 match secure(connect().await?, tls, "localhost").await {
@@ -121,12 +119,26 @@ async fn secure(stream: impl Stream + 'static, tls: Option<&TlsClient>, name: &s
     Ok(stream)
 }
 
+#[cfg(unix)]
+async fn connect_unix(path: &Path) -> io::Result<tokio::net::UnixStream> {
+    tokio::net::UnixStream::connect(socket_path(path)).await
+}
+
+#[cfg(not(unix))]
+async fn connect_unix(_: &Path) -> io::Result<TcpStream> {
+    Err(io::Error::new(io::ErrorKind::Unsupported, "Unix sockets are not supported on this system"))
+}
+
 /// The path to pass to tokio for a Unix endpoint: an abstract socket's leading `@` becomes a NUL byte.
 pub fn socket_path(path: &Path) -> PathBuf {
-    match path.as_os_str().as_bytes().strip_prefix(b"@") {
-        Some(name) => OsString::from_vec([b"\0", name].concat()).into(),
-        None => path.to_owned(),
+    #[cfg(unix)]
+    {
+        use std::os::unix::ffi::{OsStrExt, OsStringExt};
+        if let Some(name) = path.as_os_str().as_bytes().strip_prefix(b"@") {
+            return std::ffi::OsString::from_vec([b"\0", name].concat()).into();
+        }
     }
+    path.to_owned()
 }
 
 pub(crate) fn service_port(name: &str) -> Option<u16> {

@@ -17,6 +17,7 @@ mod handshake_limit;
 mod log_limit;
 pub mod pem;
 pub mod pki;
+mod platform;
 mod policy;
 #[cfg(any(test, feature = "testing"))]
 mod released;

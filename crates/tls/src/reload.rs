@@ -4,12 +4,12 @@
 //! the error is logged once, and the load is retried.
 
 use crate::Error;
+use crate::platform::Identity;
 use parking_lot::Mutex;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 /// How long to wait before retrying a failed load if the files appear unchanged.
 const RETRY_AFTER: Duration = Duration::from_secs(2);
@@ -35,24 +35,16 @@ struct State<T> {
 /// File metadata that changes when the file is replaced or modified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Stamp {
-    device: u64,
-    inode: u64,
+    identity: Identity,
     bytes: u64,
-    modified: (i64, i64),
-    changed: (i64, i64),
+    modified: Option<SystemTime>,
 }
 
 impl Stamp {
     fn of(path: &Path) -> Option<Self> {
         // Follow symlinks, because Kubernetes rotates secrets by retargeting one.
         let metadata = std::fs::metadata(path).ok()?;
-        Some(Self {
-            device: metadata.dev(),
-            inode: metadata.ino(),
-            bytes: metadata.len(),
-            modified: (metadata.mtime(), metadata.mtime_nsec()),
-            changed: (metadata.ctime(), metadata.ctime_nsec()),
-        })
+        Some(Self { identity: Identity::of(&metadata), bytes: metadata.len(), modified: metadata.modified().ok() })
     }
 }
 

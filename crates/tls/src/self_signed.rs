@@ -3,9 +3,8 @@
 use crate::certificate::Certificate;
 use crate::{Error, KeyPair, files};
 use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, KeyPair as SigningKey, KeyUsagePurpose};
-use std::fs::{self, OpenOptions};
+use std::fs;
 use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -62,7 +61,7 @@ fn generate(dir: &Path, pair: &KeyPair, hosts: &[String], years: u32) -> Result<
 fn write(path: &Path, mode: u32, text: &str) -> Result<(), Error> {
     let temporary = path.with_extension("new");
     let attempt = || {
-        let mut file = OpenOptions::new().create(true).write(true).truncate(true).mode(mode).open(&temporary)?;
+        let mut file = crate::platform::writing_with_mode(mode).create(true).truncate(true).open(&temporary)?;
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
         fs::rename(&temporary, path)

@@ -12,6 +12,7 @@ mod chaos;
 mod ci;
 mod compat;
 mod console;
+mod cross_check;
 mod dependency_cache;
 mod dist;
 mod etcd;
@@ -23,7 +24,6 @@ mod incidents;
 mod integration;
 mod layers;
 mod licenses;
-mod macos;
 mod manual;
 mod model;
 mod mutation_table;
@@ -65,6 +65,7 @@ usage: cargo xtask <command>
                         with --libraries, build and run a program that depends on them instead
   features              check each Cargo feature of the libraries alone, and count their dependencies
   macos                 type-check the binary and its libraries for macOS
+  windows               type-check the client for Windows
   console               type-check and lint the web console (needs Node.js)
   manual                build the manual with mdBook in target/book, and check its links and anchors
   layers                check the dependencies between workspace crates
@@ -121,7 +122,8 @@ fn dispatch(args: &[String]) -> Result<()> {
         "examples" => ci::examples(),
         "console" => console::check(),
         "features" => features::run(),
-        "macos" => macos::run(),
+        "macos" => cross_check::macos(),
+        "windows" => cross_check::windows(),
         "manual" => manual::run(),
         "layers" => layers::run(),
         "boundary" => ci::clippy(),

@@ -1,10 +1,10 @@
 //! Writes certificate and key files durably.
 
+use crate::platform::{copy_access, sync_parent, writing_with_mode};
 use crate::{Error, files, pem};
 use rustls::pki_types::CertificateDer;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 
 const CERTIFICATE_MODE: u32 = 0o644;
@@ -73,11 +73,7 @@ pub(super) fn replace(new: &[PemFile]) -> Result<(), Error> {
             let temporary = target.with_file_name(format!(".renew-{}-{index}.tmp", std::process::id()));
             let old = fs::metadata(&target)?;
             let file = staged.create(&temporary, KEY_MODE)?;
-            let fresh = file.metadata()?;
-            if (fresh.uid(), fresh.gid()) != (old.uid(), old.gid()) {
-                fchown(&file, Some(old.uid()), Some(old.gid()))?;
-            }
-            file.set_permissions(old.permissions())?;
+            copy_access(&old, &file)?;
             write(file, text).map(|()| (temporary, target))
         };
         renames.push(stage().map_err(|error| Error::file(path, format!("cannot write its replacement: {error}")))?);
@@ -96,17 +92,13 @@ fn write(mut file: File, text: &str) -> io::Result<()> {
     file.sync_all()
 }
 
-fn sync_parent(path: &Path) -> io::Result<()> {
-    File::open(path.with_file_name("."))?.sync_all()
-}
-
 /// Removes the files that it created when it is dropped, unless they are kept.
 #[derive(Default)]
 struct Cleanup(Vec<PathBuf>);
 
 impl Cleanup {
     fn create(&mut self, path: &Path, mode: u32) -> io::Result<File> {
-        let file = OpenOptions::new().write(true).create_new(true).mode(mode).open(path)?;
+        let file = writing_with_mode(mode).create_new(true).open(path)?;
         self.0.push(path.to_owned());
         Ok(file)
     }

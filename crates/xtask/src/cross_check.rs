@@ -1,6 +1,6 @@
-//! `cargo xtask macos`: type-checks the binary and its libraries for macOS, on Linux.
+//! `cargo xtask macos` and `cargo xtask windows`: type-check for those systems, on Linux.
 //!
-//! Without Apple's SDK, this compiles no C and links nothing.
+//! Without their SDKs, this compiles no C and links nothing.
 
 use std::process::Command;
 
@@ -10,9 +10,7 @@ use crate::cargo::{target_dir, workspace_root};
 use crate::step::exec;
 use crate::{files, tools};
 
-const TARGET: &str = "aarch64-apple-darwin";
-
-/// A version for which conda-forge has that target.
+/// A version for which conda-forge has both targets.
 const RUST_VERSION: &str = "1.96.0";
 
 /// Stands in for the C compiler in build scripts. It writes empty object files, which a type check never reads.
@@ -25,13 +23,23 @@ while [ $# -gt 1 ]; do
 done
 "#;
 
-pub fn run() -> Result<()> {
-    let toolchain = tools::fetch_cross_toolchain(RUST_VERSION, TARGET)?;
-    let build = target_dir().join("macos");
+/// Checks the binary and its libraries.
+pub fn macos() -> Result<()> {
+    check("aarch64-apple-darwin", "quorate")
+}
+
+/// Checks the client.
+pub fn windows() -> Result<()> {
+    check("x86_64-pc-windows-msvc", "quorate-client")
+}
+
+fn check(target: &str, package: &str) -> Result<()> {
+    let toolchain = tools::fetch_cross_toolchain(RUST_VERSION, target)?;
+    let build = target_dir().join("cross");
     let compiler = build.join("no-compiler");
     files::write(&compiler, NO_COMPILER, 0o755)?;
     let mut check = Command::new(toolchain.join("cargo"));
-    check.current_dir(workspace_root()).args(["check", "--locked", "--package", "quorate", "--target", TARGET]);
+    check.current_dir(workspace_root()).args(["check", "--locked", "--package", package, "--target", target]);
     check.env("RUSTC", toolchain.join("rustc")).env("CARGO_TARGET_DIR", &build).env("CARGO_INCREMENTAL", "0");
     // conda's toolchain would link build scripts with a compiler that is only in its own environment.
     check.args(["--config", r#"target.'cfg(target_os = "linux")'.linker = "cc""#]);
