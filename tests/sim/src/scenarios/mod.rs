@@ -9,6 +9,7 @@ mod distance;
 mod encryption;
 mod fleet;
 mod keyspaces;
+mod request_ids;
 mod snapshots;
 mod steps;
 
