@@ -29,6 +29,14 @@ impl Cli {
         self.quorate.run(&self.words(line)).unwrap()
     }
 
+    /// Standard error of a command that succeeds.
+    #[track_caller]
+    pub fn notes(&self, line: &str) -> String {
+        let output = self.quorate.command().args(self.words(line)).output().unwrap();
+        assert!(output.status.success(), "{line}: {output:?}");
+        String::from_utf8(output.stderr).unwrap()
+    }
+
     pub fn json(&self, line: &str) -> Value {
         serde_json::from_str(&self.run(&format!("{line} -w json"))).unwrap()
     }

@@ -86,16 +86,17 @@ fn is_rival(catalogs: &[Catalog], (chosen, span): (&Catalog, &Span), other: &Cat
     !is_same_chain && last_before.is_some_and(|span| !took_over_from(&span))
 }
 
-/// Whether `later` succeeds `earlier`, and the members that a recovery left behind have not gone on writing there.
+/// Whether `later` succeeds `earlier`, and the members that a recovery left behind have not gone on writing there. If
+/// they have, a further recovery after their last write has ended that split brain.
 pub(super) fn replaces(catalogs: &[Catalog], later: &Catalog, earlier: &Catalog) -> bool {
-    let went_on = with_predecessors(catalogs, later)
-        .filter_map(|catalog| catalog.origin)
-        .filter(|origin| origin.cause == Cause::Recovered && origin.parent == earlier.home.timeline().stamp())
-        .map(|origin| origin.parent_revision)
-        .max()
-        .filter(|left_at| *left_at != Revision::ZERO)
-        .is_some_and(|left_at| earlier.segments.iter().any(|(segment, _)| segment.revision > left_at));
-    later.succeeds(earlier) && !went_on
+    let origins = with_predecessors(catalogs, later).filter_map(|catalog| catalog.origin);
+    let recoveries: Vec<_> = origins.filter(|origin| origin.cause == Cause::Recovered).collect();
+    let left = recoveries.iter().filter(|origin| origin.parent == earlier.home.timeline().stamp());
+    let left_at = left.map(|origin| origin.parent_revision).max().filter(|left_at| *left_at != Revision::ZERO);
+    let later_writes = earlier.segments.iter().filter(|(segment, _)| left_at.is_some_and(|at| segment.revision > at));
+    let last_write_ms = later_writes.map(|(segment, _)| segment.time_ms).max();
+    let is_settled = last_write_ms.is_none_or(|time_ms| recoveries.iter().any(|origin| origin.time_ms > time_ms));
+    later.succeeds(earlier) && is_settled
 }
 
 fn with_predecessors<'a>(catalogs: &'a [Catalog], last: &'a Catalog) -> impl Iterator<Item = &'a Catalog> {
@@ -173,6 +174,27 @@ mod tests {
             catalogs[0].origin = catalogs[1].origin.map(|origin| Origin { fork: 1, parent: 0, ..origin });
             catalogs[1].forks.extend(forks);
             assert_eq!(choose(&catalogs, Target::Latest).is_ok(), is_chosen);
+        }
+    }
+
+    #[test]
+    fn the_side_that_an_operator_kept_replaces_the_one_that_went_on_writing() {
+        for (kept_ms, is_chosen) in [(4, false), (6, true)] {
+            let [original, recovered] = pair(Cause::Recovered, 3, "b6 !5-9");
+            let parent = recovered.home.timeline().stamp();
+            let kept = Catalog {
+                home: Home::Own(TimelineId::new(ClusterId::new(1), kept_ms, None)),
+                members: [7].into(),
+                origin: recovered.origin.map(|origin| Origin {
+                    time_ms: kept_ms,
+                    parent,
+                    parent_revision: Revision::new(9),
+                    ..origin
+                }),
+                ..catalog("b10 !9-12")
+            };
+            let end = choose(&[original, recovered, kept], Target::Latest).ok().map(|(_, span)| span.end_index);
+            assert_eq!(end, is_chosen.then_some(12));
         }
     }
 

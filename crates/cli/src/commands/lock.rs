@@ -52,28 +52,31 @@ impl LockArgs {
         let client = context.client().await?;
         let session = client.session(self.ttl).await?;
         let mut signals = Signals::new()?;
-        let outcome = tokio::select! {
+        let (outcome, unlocked) = tokio::select! {
             lock = session.lock(bytes(name)) => match lock {
-                Ok(lock) => self.hold(lock, &session, &client, context, &mut signals).await,
-                Err(error) => Err(error.into()),
+                Ok(lock) => {
+                    let outcome = self.hold(&lock, &session, &client, context, &mut signals).await;
+                    (outcome, release(context, lock.unlock()).await)
+                }
+                Err(error) => (Err(error.into()), Ok(())),
             },
-            () = signals.next() => Err(CliError::failed("context canceled")),
+            () = signals.next() => (Err(CliError::failed("context canceled")), Ok(())),
         };
-        // If this fails, the lease expires on its own.
-        let _ = session.close().await;
-        outcome
+        // The end of the lease releases the lock too. If this fails, the lease expires on its own.
+        let is_closed = session.close().await.is_ok();
+        if is_closed { outcome } else { outcome.and(unlocked) }
     }
 
     async fn hold(
         &self,
-        lock: LockGuard,
+        lock: &LockGuard,
         session: &Session,
         client: &Client,
         context: &Context,
         signals: &mut Signals,
     ) -> Result<(), CliError> {
-        let outcome = match self.command.split_first() {
-            Some((program, arguments)) => self.execute(program, arguments, &lock, signals).await,
+        match self.command.split_first() {
+            Some((program, arguments)) => self.execute(program, arguments, lock, signals).await,
             None => {
                 let request = RangeRequest { key: lock.key().to_vec().into(), ..RangeRequest::default() };
                 let response = client.kv().range(request).await?;
@@ -83,12 +86,10 @@ impl LockArgs {
                 context.print(Reply::Get(&response))?;
                 tokio::select! {
                     () = signals.next() => Ok(()),
-                    _ = session.lost() => return Err(CliError::failed("session expired")),
+                    _ = session.lost() => Err(CliError::failed("session expired")),
                 }
             }
-        };
-        let unlocked = release(context, lock.unlock()).await;
-        outcome.and(unlocked)
+        }
     }
 
     /// Runs the command without standard input and propagates its exit code.

@@ -84,6 +84,7 @@ impl Kin<'_> {
         let id = first_term_of_its_own(own, &twins).filter(|_| has_diverged).unwrap_or(timeline_id(history::of(own)));
 
         let has_unapplied_writes = own.unapplied_write.is_some() && !self.is_serving(side);
+        let mut described = TimelineSide::default();
         let mut facts = Vec::new();
         if has_diverged {
             facts.push("parted from the other when a member's disk was restored from an old copy".to_owned());
@@ -96,6 +97,7 @@ impl Kin<'_> {
             let count = rivals().filter_map(|other| revisions_of_its_own(own, self.standing(other))).min();
             let count = count.filter(|count| *count > 0 || !has_unapplied_writes);
             let count = count.filter(|_| !is_restored || replica.keyspace_id == 0);
+            described.own_revisions = count.unwrap_or(0);
             facts.extend(count.map(|count| format!("revisions that only it has: {count}")));
         }
         if has_unapplied_writes {
@@ -109,7 +111,6 @@ impl Kin<'_> {
         if !view.has_answered {
             facts.push("it does not respond, and may have changed since".into());
         }
-        let mut described = TimelineSide::default();
         described.timeline = name_of(id, own, replica);
         let names: BTreeSet<_> = side.iter().map(|replica| self.holders[*replica].0.member.name.clone()).collect();
         described.members = names.into_iter().collect();

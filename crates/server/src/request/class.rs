@@ -69,11 +69,13 @@ impl Method {
             Self::HealthCheck | Self::HealthWatch | Self::Status | Self::MemberList | Self::AuthStatus => Class::Probe,
             Self::Authenticate => Class::Login,
             Self::Range | Self::LeaseTimeToLive | Self::LeaseLeases | Self::Leader => Class::Read,
-            Self::List | Self::History | Self::Diff | Self::Usage | Self::RevisionAt => Class::Read,
+            Self::List | Self::History | Self::Diff | Self::Usage | Self::Changes | Self::RevisionAt => Class::Read,
             Self::Put | Self::PutWithTtl | Self::Txn | Self::DeleteRange | Self::LeaseGrant => Class::Write,
             Self::Lock | Self::Unlock | Self::Campaign | Self::Proclaim | Self::Resign => Class::Coordination,
-            Self::LeaseRevoke => Class::Coordination,
-            Self::RangeStream | Self::Snapshot | Self::Hash | Self::HashKv | Self::ArchiveDiff => Class::Bulk,
+            // It frees locks, and each lease has passed the rate limit when it was granted.
+            Self::LeaseRevoke => Class::Administration,
+            Self::RangeStream | Self::Snapshot | Self::Hash | Self::HashKv => Class::Bulk,
+            Self::ArchiveDiff | Self::ArchiveRead => Class::Bulk,
             Self::Compact | Self::Defragment | Self::Alarm | Self::MoveLeader | Self::Downgrade => {
                 Class::Administration
             }

@@ -107,6 +107,7 @@ fn describe_split_brain(group: &Group) -> Vec<String> {
         let state = if side.is_serving { "serving" } else { "not serving" };
         lines.push(format!("  Side {}, on {members}: revision {revision} (keys: {keys}), {state}", side.label()));
         lines.push(format!("    {description}"));
+        lines.extend(own_writes(&group[1..], side));
     }
     if group.len() > 1 {
         lines.push(format!("  Split between the same sides, and decided with it: {}", names(&group[1..])));
@@ -120,6 +121,16 @@ fn describe_split_brain(group: &Group) -> Vec<String> {
         lines.push(format!("    quorate recover --keep {}  # {}", shell_word(side.label()), cost(group, side)));
     }
     lines
+}
+
+/// What a side alone has in the keyspaces that are decided with the first. It may have nothing in that one.
+fn own_writes(others: &[&KeyspaceRecovery], side: &TimelineSide) -> Option<String> {
+    let count = |keyspace: &KeyspaceRecovery| {
+        keyspace.sides.iter().find(|same| same.label() == side.label()).map_or(0, |same| same.own_revisions)
+    };
+    let written: Group = others.iter().copied().filter(|keyspace| count(keyspace) > 0).collect();
+    let total: i64 = written.iter().map(|keyspace| count(keyspace)).sum();
+    (total > 0).then(|| format!("    revisions that only it has in {}: {total}", names(&written)))
 }
 
 fn cost(group: &Group, kept: &TimelineSide) -> String {
@@ -262,6 +273,7 @@ Summary: 98 of 100 keyspaces can be recovered now. Add `-w json` to see each one
         let plan = hundred(|keyspace| {
             keyspace.obstacle = "choose".into();
             keyspace.sides = vec![side(&["my n1"], 1_000_000), side(&["n2", "n3"], 3_000_000)];
+            keyspace.sides[1].own_revisions = if ["k7", "k8"].contains(&keyspace.name.as_str()) { 5 } else { 0 };
             keyspace.sides.rotate_left(keyspace.revision as usize % 2);
         });
         assert_eq!(
@@ -272,6 +284,7 @@ Keyspace default has a split brain
     its origin
   Side n2, on n2, n3: revision 0 (keys: 0), not serving
     its origin
+    revisions that only it has in k7, k8: 10
   Split between the same sides, and decided with it: k1, k2, k3, k4, k5 and 94 more
   Choose a side, with the same connection options as now:
     quorate recover --keep 'my n1'  # moves side n2 to the trash, which needs up to 300 MB free on each of its members

@@ -99,7 +99,10 @@ impl TrashCommands {
         let has_id = |deleted: &Deleted| id.is_empty() || listed_id(cluster, deleted.record).eq_ignore_ascii_case(id);
         let Some(deleted) = catalog.deleted().rfind(|deleted| deleted.record.name == *name && has_id(deleted)) else {
             let with_id = if id.is_empty() { String::new() } else { format!(" with ID {id:?}") };
-            return settings::invalid(format!("the trash has no keyspace {name:?}{with_id}; see `quorate trash list`"));
+            let running = if catalog.id_of(name).is_some() { ", but one of that name is running" } else { "" };
+            return settings::invalid(format!(
+                "the trash has no keyspace {name:?}{with_id}{running}; see `quorate trash list`"
+            ));
         };
         if catalog.id_of(new_name).is_some() {
             return Err(KeyspaceError::Exists(new_name.clone()));
