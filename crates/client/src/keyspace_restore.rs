@@ -30,6 +30,9 @@ pub struct RestoreOptions {
     root_password: Option<String>,
     revision_bump: u64,
     skip_hash_check: bool,
+    is_migration: bool,
+    /// A cluster ID and a revision.
+    replaces: Option<(u64, i64)>,
 }
 
 impl RestoreOptions {
@@ -60,6 +63,12 @@ impl RestoreOptions {
     pub fn skip_hash_check(mut self, skip: bool) -> Self {
         self.skip_hash_check = skip;
         self
+    }
+
+    /// For `quorate migrate`. `replaces` is the cluster ID and the revision of the keyspace that has the name now.
+    #[doc(hidden)]
+    pub fn migration(self, replaces: Option<(u64, i64)>) -> Self {
+        Self { is_migration: true, replaces, ..self }
     }
 }
 
@@ -119,6 +128,11 @@ impl Client {
         start.settings = Some(options.settings.settings);
         start.revision_bump = options.revision_bump;
         start.skip_hash_check = options.skip_hash_check;
+        start.is_migration = options.is_migration;
+        if let Some((cluster_id, revision)) = options.replaces {
+            start.replaces_cluster_id = cluster_id;
+            start.replaces_revision = revision;
+        }
         start.root_password = options.root_password.unwrap_or_default();
         let opened = match self.open_upload(start.clone()).await {
             // The transport has discarded the token.

@@ -24,6 +24,8 @@ use crate::retries::Retries;
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 const REQUESTS_MAX: usize = 16;
 
+const ROOT: &str = "root";
+
 /// The access type for each key and range end.
 type Permissions = BTreeMap<(Bytes, Bytes), i32>;
 
@@ -66,6 +68,23 @@ impl Accounts {
 
     pub fn is_empty(&self) -> bool {
         self.users.is_empty() && self.roles.is_empty()
+    }
+
+    pub fn is_enabled(&self) -> bool {
+        self.status.as_ref().is_some_and(|status| status.enabled)
+    }
+
+    /// Without the user and the role, authentication is off.
+    pub fn has_root(&self) -> bool {
+        self.users.contains_key(ROOT) || self.roles.contains_key(ROOT)
+    }
+
+    /// Leaves out what a keyspace gets at its creation, in a cluster that has authentication on.
+    pub fn without_root(mut self) -> Self {
+        self.users.remove(ROOT);
+        self.roles.remove(ROOT);
+        self.status.iter_mut().for_each(|status| status.enabled = false);
+        self
     }
 
     /// Creates these users and roles on a target that has none, and enables authentication if the source has.
@@ -114,6 +133,8 @@ fn normalize(permissions: Vec<Permission>) -> Permissions {
 pub struct AuthComparison {
     source: Cluster,
     target: Cluster,
+    /// Whether the target may have a root user and authentication on, although the source has no such user.
+    may_have_own_root: bool,
     /// Locked during a comparison, so that concurrent callers share its snapshots.
     passwords: Mutex<Passwords>,
 }
@@ -126,8 +147,8 @@ pub enum Depth {
 }
 
 impl AuthComparison {
-    pub fn new(source: Cluster, target: Cluster) -> Self {
-        AuthComparison { source, target, passwords: Mutex::default() }
+    pub fn new(source: Cluster, target: Cluster, may_have_own_root: bool) -> Self {
+        AuthComparison { source, target, may_have_own_root, passwords: Mutex::default() }
     }
 
     /// Whether the last comparison met passwords that were set on the target.
@@ -160,6 +181,8 @@ impl AuthComparison {
 
     pub async fn differences(&self, depth: Depth) -> Result<Vec<String>> {
         let (source, target) = tokio::try_join!(Accounts::read(&self.source), Accounts::read(&self.target))?;
+        let has_own_root = self.may_have_own_root && !source.has_root();
+        let target = if has_own_root { target.without_root() } else { target };
         let mut found: Vec<String> = compare("user", "roles", &source.users, &target.users).collect();
         found.extend(compare("role", "permissions", &source.roles, &target.roles));
         if !found.is_empty() || source.users.is_empty() {
@@ -179,19 +202,27 @@ impl AuthComparison {
             found.push(format!("authentication is enabled only on the {side}"));
         } else {
             // Equal auth revisions prove nothing: each side may have had a different change.
-            found = self.password_differences((revision, copy.auth_revision), credentials).await?;
+            found = self.password_differences((revision, copy.auth_revision), credentials, has_own_root).await?;
         }
         Ok(found)
     }
 
-    async fn password_differences(&self, revisions: (u64, u64), source: Option<Credentials>) -> Result<Vec<String>> {
+    async fn password_differences(
+        &self,
+        revisions: (u64, u64),
+        source: Option<Credentials>,
+        has_own_root: bool,
+    ) -> Result<Vec<String>> {
         let mut passwords = self.passwords.lock().await;
         if passwords.revisions != Some(revisions) {
             let source = match source {
                 Some(credentials) => credentials,
                 None => Credentials::download(&self.source).await?,
             };
-            let target = Credentials::download(&self.target).await?;
+            let mut target = Credentials::download(&self.target).await?;
+            if has_own_root {
+                target.hashes.remove(ROOT);
+            }
             passwords.compare(&source.hashes, &target.hashes);
             passwords.revisions = Some(revisions);
             for name in &passwords.unverified {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::select_ok;
-use quorate_client::{Client, Error as ClientError, KeyValue};
+use quorate_client::{Client, Error as ClientError, KeyValue, Snapshot};
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
 
 use super::error::{Error, Result};
@@ -57,6 +57,12 @@ impl Cluster {
             })
         });
         Ok(select_ok(probes).await?.0)
+    }
+
+    /// Starts to download the snapshot of an up-to-date member.
+    pub async fn snapshot(&self) -> Result<Snapshot> {
+        let endpoints = self.member().await?.client.endpoints();
+        self.tag(self.client.snapshot(&endpoints[0]).await)
     }
 
     /// The oldest readable revision, which the caller knows to be at least `low`. The API has no cheap call that

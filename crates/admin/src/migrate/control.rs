@@ -6,15 +6,15 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use quorate_proto::migration::{HOLD, HOLD_TTL_SECONDS, LOCK};
 use tokio::time::{Instant, sleep};
 
 use super::cluster::Cluster;
 use super::error::{Error, Result};
-use super::leases::{RESERVED_IDS, grant, granted_ttl, renew, revoke};
+use super::leases::{grant, granted_ttl, renew, revoke};
+use super::state::Migration;
 use crate::retries::Retries;
 
-/// The members forget the times of all earlier revisions when this is granted or revoked.
-pub const LOCK: i64 = RESERVED_IDS.start;
 pub const REQUEST: i64 = LOCK + 1;
 pub const DONE: i64 = LOCK + 2;
 /// Granted before [`DONE`] if some passwords could not be compared.
@@ -25,11 +25,25 @@ const LOCK_TTL: i64 = 5;
 const REQUEST_TTL: i64 = 10;
 const DONE_TTL: i64 = 30;
 
+const REVOKE_DELAY: Duration = Duration::from_secs(2);
 const RENEW_INTERVAL: Duration = Duration::from_millis(500);
 pub const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub async fn exists(target: &Cluster, id: i64) -> Result<bool> {
     Ok(granted_ttl(target, id).await?.is_some())
+}
+
+/// Whether a lease still exists after the leader has had time to revoke it.
+pub async fn stays(target: &Cluster, id: i64) -> Result<bool> {
+    sleep(REVOKE_DELAY).await;
+    exists(target, id).await
+}
+
+/// Whether a process holds the lock, and is alive.
+pub async fn is_lock_renewed(target: &Cluster) -> Result<bool> {
+    let Some(ttl) = granted_ttl(target, LOCK).await? else { return Ok(false) };
+    sleep(Duration::from_secs(ttl.unsigned_abs())).await;
+    stays(target, LOCK).await
 }
 
 /// Takes the lock. If it is held, waits long enough for the lock of a killed process to expire.
@@ -60,6 +74,30 @@ pub async fn hold_lock(target: &Cluster) -> Result<Infallible> {
     }
 }
 
+/// Keeps the target's leases from expiring. Only for a target that no other client has written to.
+pub async fn grant_hold(target: &Cluster) -> Result<()> {
+    grant(target, HOLD, HOLD_TTL_SECONDS).await.map(drop)
+}
+
+/// Grants the hold whenever it is missing from a verified target. A write that is too large for its guards ends it too.
+pub async fn keep_hold(migration: &Migration) -> Result<Infallible> {
+    let target = &migration.target;
+    let retries = Retries::new(&target.reporter);
+    loop {
+        let restore = async {
+            if migration.verified.get() > 0 && !exists(target, HOLD).await? {
+                let _writing = migration.writing.lock().await;
+                if target.revision().await? == migration.applied.get() {
+                    grant_hold(target).await?;
+                }
+            }
+            Result::<()>::Ok(())
+        };
+        retries.tolerate(restore.await)?;
+        sleep(RENEW_INTERVAL).await;
+    }
+}
+
 /// The result of [`request_cutover`].
 pub enum Response {
     /// The lock holder has verified the target and stopped.
@@ -87,7 +125,7 @@ pub async fn request_cutover(target: &Cluster) -> Result<Response> {
         let is_locked = exists(target, LOCK).await?;
         if exists(target, DONE).await? {
             let has_unverified_passwords = exists(target, UNVERIFIED).await?;
-            for id in [LOCK, REQUEST, DONE, UNVERIFIED] {
+            for id in [HOLD, LOCK, REQUEST, DONE, UNVERIFIED] {
                 revoke(target, id).await?;
             }
             return Ok(Response::Done { has_unverified_passwords });

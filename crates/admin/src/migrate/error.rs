@@ -6,7 +6,7 @@ use quorate_client::Error as ClientError;
 
 use crate::retries::{Failure, is_transient};
 
-const SEED_AGAIN: &str = "wipe the target and migrate again";
+const SEED_AGAIN: &str = "start over with an empty keyspace or cluster";
 
 /// The most differences that an error lists.
 const DIFFERENCES_SHOWN: usize = 20;
@@ -111,6 +111,10 @@ pub enum Error {
     #[error("cannot store the snapshot: {0}")]
     Io(#[from] io::Error),
 
+    /// The source's changes could not be kept until the target can take them.
+    #[error("cannot keep the source's changes in a temporary file; set TMPDIR to a directory with free space: {0}")]
+    Spool(#[source] io::Error),
+
     /// A snapshot could not be parsed.
     #[error("cannot read the users in the snapshot: {0}")]
     Snapshot(#[from] quorate_bolt::ReadError),
@@ -120,7 +124,7 @@ pub enum Error {
     Report(#[source] io::Error),
 
     /// The caller stopped the migration.
-    #[error("interrupted before the cutover; to resume, run the command again before a lease expires")]
+    #[error("interrupted before the cutover; to resume, run the command again")]
     Interrupted,
 }
 

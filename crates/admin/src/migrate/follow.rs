@@ -1,59 +1,67 @@
-//! Follows the source: replays its watch events, mirrors its leases and compactions, and reports the lag.
+//! Follows the source: receives and replays its watch events, mirrors its leases and compactions, and reports the lag.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::time::Duration;
 
-use futures::FutureExt as _;
 use quorate_client::{Batch, Error as ClientError, Event, Watch, WatchOptions};
 use quorate_proto::etcdserverpb::CompactionRequest;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::cluster::FIRST_KEY;
+use super::cluster::{Cluster, FIRST_KEY};
 use super::error::{Error, Result};
 use super::replay::Replayer;
+use super::spool::Spool;
 use super::state::{Migration, Revision};
 use crate::retries::Retries;
 
 const TICK: Duration = Duration::from_secs(1);
 
-/// The most watch batches in one round of replay.
-const ROUND_BATCHES_MAX: usize = 32;
-
 /// The most samples of the source's revision that are kept to measure the lag in seconds.
 const LAG_SAMPLES_MAX: usize = 3600;
 
-/// Replays every revision after the target's.
-pub async fn replay(migration: &Migration) -> Result<Infallible> {
-    let mut watch = open_watch(migration).await?;
-    let mut replayer = Replayer::new(migration);
-    let mut assembler = Assembler { next: migration.applied.get() + 1, events: Vec::new() };
+/// Puts every revision of the source into the spool, once that has started.
+pub async fn receive(source: &Cluster, spool: &Spool) -> Result<Infallible> {
+    let mut assembler = Assembler { next: spool.started().await, events: Vec::new() };
+    let mut watch = open_watch(source, assembler.next).await?;
     loop {
-        // An idle round still checks that nothing else has written to the target.
-        let first = timeout(TICK, watch.next()).await.ok();
-        let ready = std::iter::from_fn(|| watch.next().now_or_never());
+        let ended = || Err(ClientError::WatchCanceled { reason: "the stream ended".to_owned() });
         let mut revisions = Vec::new();
-        for batch in first.into_iter().chain(ready).take(ROUND_BATCHES_MAX) {
-            let ended = || Err(ClientError::WatchCanceled { reason: "the stream ended".to_owned() });
-            match batch.unwrap_or_else(ended) {
-                Err(ClientError::WatchCompacted { compact_revision }) => {
-                    return Err(Error::Overtaken { applied: migration.applied.get(), compacted: compact_revision });
-                }
-                batch => assembler.push(migration.source.tag(batch)?, &mut revisions)?,
+        match watch.next().await.unwrap_or_else(ended) {
+            Err(ClientError::WatchCompacted { compact_revision }) => {
+                return Err(Error::Overtaken { applied: assembler.next - 1, compacted: compact_revision });
             }
+            batch => assembler.push(source.tag(batch)?, &mut revisions)?,
         }
-        replayer.apply(revisions).await?;
+        spool.push(revisions).await.map_err(Error::Spool)?;
     }
 }
 
-async fn open_watch(Migration { source, applied, .. }: &Migration) -> Result<Watch> {
+async fn open_watch(source: &Cluster, start_revision: i64) -> Result<Watch> {
     let retries = Retries::new(&source.reporter);
     loop {
-        let options = WatchOptions::new().from_key().start_revision(applied.get() + 1);
+        let options = WatchOptions::new().from_key().start_revision(start_revision);
         if let Some(watch) = retries.tolerate(source.tag(source.client.watch(FIRST_KEY, options).await))? {
             return Ok(watch);
         }
         sleep(TICK).await;
+    }
+}
+
+/// Replays every revision after the target's.
+pub async fn replay(migration: &Migration, spool: &Spool) -> Result<Infallible> {
+    spool.start_after(migration.applied.get());
+    let mut replayer = Replayer::new(migration);
+    loop {
+        // An idle round still checks that nothing else has written to the target.
+        let mut revisions = timeout(TICK, spool.take()).await.unwrap_or(Ok(Vec::new())).map_err(Error::Spool)?;
+        // The snapshot that seeded the target has some of the first ones.
+        let next = migration.applied.get() + 1;
+        revisions.retain(|revision| revision.number >= next);
+        if revisions.first().is_some_and(|first| first.number > next) {
+            return Err(Error::Gap { missing: next });
+        }
+        replayer.apply(revisions).await?;
     }
 }
 

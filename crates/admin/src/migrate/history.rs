@@ -10,14 +10,14 @@ use bytes::Bytes;
 use quorate_client::{Event, EventKind, KeyValue};
 
 use super::cluster::{Cluster, FIRST_KEY, FIRST_PAGE_LIMIT, next_page_limit};
-use super::error::{Error, Result};
+use super::error::Result;
 use super::follow::compact_target;
 use super::replay::Replayer;
 use super::state::{LARGE_REVISION_BYTES, Migration, Revision};
 use crate::report::Unit;
 use crate::requests::successor;
 
-/// Limits on what is seeded this way. It must end before the source compacts again, and the keys are held in memory.
+/// Limits on what is seeded this way. The keys are held in memory.
 const REVISIONS_MAX: i64 = 500_000;
 const BYTES_MAX: usize = 256 << 20;
 
@@ -32,23 +32,23 @@ pub struct Base {
     keys: Vec<KeyValue>,
 }
 
-/// The error for a source that only a snapshot can seed a target from.
-pub fn needs_snapshot(reason: &str) -> Error {
-    Error::Unsuitable(format!(
-        "a running target cannot be seeded, because {reason}. Stop and wipe the target, then add --data-dir to seed it \
-         from a snapshot"
-    ))
+/// How an empty target gets the source's data.
+pub enum Seeding {
+    /// The source still has its whole history.
+    Replay,
+    Base(Base),
+    /// Ordinary writes will not do, for this reason.
+    Snapshot(String),
 }
 
 impl Base {
-    /// Returns `None` if the source still has its whole history.
-    pub async fn read(source: &Cluster) -> Result<Option<Self>> {
+    pub async fn read(source: &Cluster) -> Result<Seeding> {
         let revision = source.oldest_revision(1).await?;
         if revision == 1 {
-            return Ok(None);
+            return Ok(Seeding::Replay);
         }
         if revision > REVISIONS_MAX {
-            return Err(needs_snapshot(&format!("the source has compacted more than {REVISIONS_MAX} revisions")));
+            return Ok(Seeding::Snapshot(format!("the source has compacted more than {REVISIONS_MAX} revisions")));
         }
         let mut keys = Vec::new();
         let mut bytes = 0;
@@ -57,7 +57,7 @@ impl Base {
             let page = source.page(key, limit, revision).await?;
             bytes += page.kvs.iter().map(|kv| size_of::<KeyValue>() + kv.key.len() + kv.value.len()).sum::<usize>();
             if bytes > BYTES_MAX {
-                return Err(needs_snapshot(&format!("the source has more than {} MiB of keys", BYTES_MAX >> 20)));
+                return Ok(Seeding::Snapshot(format!("the source has more than {} MiB of keys", BYTES_MAX >> 20)));
             }
             next = page.kvs.last().filter(|_| page.more).map(|last| (successor(&last.key), next_page_limit(&page)));
             keys.extend(page.kvs);
@@ -65,9 +65,13 @@ impl Base {
         let is_reproducible =
             |kv: &KeyValue| kv.key != SCRATCH_KEY && kv.create_revision + kv.version - 1 <= kv.mod_revision;
         if !keys.iter().all(is_reproducible) || revision == 2 && keys.is_empty() {
-            return Err(needs_snapshot("ordinary writes cannot reproduce the source's keys"));
+            return Ok(Seeding::Snapshot("ordinary writes cannot reproduce the source's keys".to_owned()));
         }
-        Ok(Some(Base { revision, keys }))
+        Ok(Seeding::Base(Base { revision, keys }))
+    }
+
+    pub fn revision(&self) -> i64 {
+        self.revision
     }
 
     /// Brings the target from revision 1 to this state.

@@ -1,16 +1,17 @@
 //! Mirrors the source's leases on the target, with the same IDs and TTLs.
 //!
-//! Only the source decides when a lease ends. Its copy is renewed until the deletion of its keys has been replayed,
-//! because an expiry on the target would use up a revision.
+//! Only the source decides when a lease ends. An expiry on the target would use up a revision, so the target's
+//! [hold](quorate_proto::migration::HOLD) prevents it. The copies are also renewed, for the times without a hold and for
+//! members of earlier versions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::time::Duration;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use quorate_client::store::provider::MIGRATION_LEASE;
 use quorate_client::{Code, Error as ClientError};
 use quorate_proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest, LeaseTimeToLiveRequest};
+use quorate_proto::migration::RESERVED_IDS;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -18,11 +19,11 @@ use super::cluster::Cluster;
 use super::error::{Error, Result};
 use crate::retries::Retries;
 
-/// The IDs of the leases through which `migrate` processes coordinate.
-pub const RESERVED_IDS: std::ops::Range<i64> = MIGRATION_LEASE..MIGRATION_LEASE + 16;
-
 /// The most lease requests in flight.
 const REQUESTS_MAX: usize = 64;
+
+/// The most leases that [`shortest_ttl`] looks up.
+const SAMPLED_LEASES_MAX: usize = 1000;
 
 /// The TTL in seconds for a lease that replayed events need, but that has already ended on the source.
 const ENDED_LEASE_TTL: i64 = 3600;
@@ -155,6 +156,12 @@ impl Leases {
         };
         Ok(for_each(ids, compare).await?.into_iter().flatten().collect())
     }
+}
+
+/// The shortest TTL among the leases that end soonest.
+pub async fn shortest_ttl(cluster: &Cluster) -> Result<Option<i64>> {
+    let ids = cluster.tag(cluster.client.leases().await)?.into_iter().filter(|id| !RESERVED_IDS.contains(id));
+    Ok(for_each(ids.take(SAMPLED_LEASES_MAX), |id| granted_ttl(cluster, id)).await?.into_iter().flatten().min())
 }
 
 async fn for_each<T, F: Future<Output = Result<T>>>(

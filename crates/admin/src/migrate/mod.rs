@@ -1,7 +1,7 @@
 //! Seeds a Quorate cluster from a running etcd, follows it, and verifies the result at cutover.
 //!
-//! Revision N of the target always has the same keys as revision N of the source. The target's revision is therefore
-//! the only state, and a restarted migration continues from there.
+//! Revision N of the target always has the same keys as revision N of the source. A restarted migration therefore
+//! continues from the target's revision, and keeps no state of its own.
 //!
 //! ```no_run
 //! use quorate_admin::migrate::Migrator;
@@ -24,10 +24,13 @@ mod cutover;
 mod error;
 mod follow;
 mod history;
+mod keyspace;
 mod leases;
 mod passwords;
+mod preflight;
 mod replay;
 mod snapshot_file;
+mod spool;
 mod state;
 mod target;
 mod txn;
@@ -40,8 +43,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use quorate_client::{Client, ConnectOptions};
+use quorate_client::{Client, Code, ConnectOptions};
 use quorate_crypto::Keyring;
+use quorate_proto::migration::{HOLD, LOCK};
 
 use self::auth::AuthComparison;
 use self::cluster::Cluster;
@@ -50,12 +54,18 @@ use self::credentials::Credentials;
 pub use self::error::Error;
 use self::error::Result;
 use self::history::Base;
+use self::keyspace::Keyspace;
 use self::snapshot_file::SnapshotFile;
+use self::spool::Spool;
 use self::state::Migration;
+use self::target::Plan;
 use crate::report::{Reporter, Silent, Unit};
 
 /// Replaying a revision needs room for its guards beside the operations.
 const TXN_OPS_MIN: usize = 8;
+
+/// How often one run starts again, because the source has compacted revisions before they were received.
+const RESTARTS_MAX: usize = 3;
 
 /// A migration that has not started. `quorate migrate` is built on it, and its messages name that command's flags.
 #[must_use]
@@ -63,6 +73,7 @@ pub struct Migrator {
     source: Client,
     target_endpoints: Vec<String>,
     target_options: ConnectOptions,
+    keyspace: Option<Keyspace>,
     target_wait: Option<Duration>,
     cutover: bool,
     txn_ops_max: usize,
@@ -81,11 +92,25 @@ impl Migrator {
             source,
             target_endpoints: target_endpoints.into_iter().map(Into::into).collect(),
             target_options,
+            keyspace: None,
             target_wait: Some(Duration::from_secs(5)),
             cutover: false,
             txn_ops_max: 128,
             reporter: Arc::new(Silent),
         }
+    }
+
+    /// Migrates into a named keyspace, which may be empty or missing. A missing one, and one that ordinary writes cannot
+    /// seed, is restored from a snapshot. Only that uses `admin_options`, which must log in as the root of the default
+    /// keyspace.
+    ///
+    /// If the keyspace then needs a `root` and the source has none, it gets `root_password`. Without one, a password is
+    /// generated, and given to the [reporter](Self::reporter).
+    pub fn keyspace(mut self, name: &str, admin_options: ConnectOptions, root_password: Option<String>) -> Self {
+        self.target_options = self.target_options.keyspace(name);
+        self.keyspace =
+            Some(Keyspace { name: name.to_owned(), admin_options: admin_options.keyspace(""), root_password });
+        self
     }
 
     /// Whether to finish now, which needs a source that has stopped changing. By default, the migration follows the
@@ -135,29 +160,52 @@ impl Migrator {
     /// # Errors
     /// [`Error::Interrupted`] once `stop` completes. That releases the target's lock, which otherwise takes a few
     /// seconds to expire. An outage of either cluster is no error while following.
-    pub async fn run(self, stop: impl Future<Output = ()>) -> Result<i64, Error> {
+    pub async fn run(mut self, stop: impl Future<Output = ()>) -> Result<i64, Error> {
         if self.txn_ops_max < TXN_OPS_MIN {
             return Err(Error::Unsuitable(format!("the target must allow {TXN_OPS_MIN} operations per transaction")));
         }
         let mut stop = pin!(stop);
-        let (migration, base) = interruptible(&mut stop, self.prepare()).await?;
-        let auth = AuthComparison::new(migration.source.clone(), migration.target.clone());
-        let mut is_locked = false;
+        let mut restarts = 0;
+        loop {
+            let mut presence = Presence::default();
+            let result = interruptible(&mut stop, self.attempt(&mut presence)).await;
+            presence.end(&result, self.cutover).await;
+            match result {
+                Err(Error::Overtaken { .. } | Error::Gap { .. })
+                    if self.keyspace.is_some() && restarts < RESTARTS_MAX =>
+                {
+                    self.reporter
+                        .warning("the source has compacted revisions before they were received; starting again");
+                    restarts += 1;
+                }
+                result => return result,
+            }
+        }
+    }
+
+    async fn attempt(&mut self, presence: &mut Presence) -> Result<i64> {
+        let source = self.source();
+        let spool = Spool::new();
         let work = async {
+            let (target, base) = self.prepare(&spool).await?;
+            presence.target = Some(target.clone());
+            let auth = self.compare_auth(&target);
+            let migration = Migration::new(self.source(), target, self.txn_ops_max);
+            migration.leases.adopt().await?;
             tokio::select! {
-                result = self.lock_and_follow(&migration, &auth, base, &mut is_locked) => result,
+                result = self.lock_and_follow(&migration, &auth, base, &spool, &mut presence.is_locked) => result,
                 // Renewal starts before the wait for the lock, in case its holder was killed.
                 never = migration.leases.keep_alive() => match never? {},
             }
         };
-        let result = interruptible(&mut stop, work).await;
-        // A lease that cannot be revoked expires soon.
-        if is_locked && !matches!(result, Err(Error::AlreadyRunning)) {
-            let _ = leases::revoke(&migration.target, control::LOCK).await;
-        } else if self.cutover && result.is_err() {
-            let _ = leases::revoke(&migration.target, control::REQUEST).await;
+        tokio::select! {
+            result = work.boxed() => result,
+            never = follow::receive(&source, &spool) => match never? {},
         }
-        result
+    }
+
+    fn compare_auth(&self, target: &Cluster) -> AuthComparison {
+        AuthComparison::new(self.source(), target.clone(), self.keyspace.is_some())
     }
 
     fn source(&self) -> Cluster {
@@ -170,19 +218,41 @@ impl Migrator {
         Ok(Cluster { name: "target", client, reporter: self.reporter.clone() })
     }
 
-    /// Connects to both clusters, and checks that the target can follow the source.
-    async fn prepare(&self) -> Result<(Migration, Option<Base>)> {
+    /// Returns a target that can follow the source, once it has the keys of the base.
+    async fn prepare(&mut self, spool: &Spool) -> Result<(Cluster, Option<Base>)> {
         let source = self.source();
         // This also fails early if the user lacks the root role.
         let accounts = auth::Accounts::read(&source).await?;
-        let target = target::connect(self).await?;
-        let (target, base) = target::prepare(&source, accounts, target, self).await?;
-        let migration = Migration::new(source, target, self.txn_ops_max);
-        if base.is_none() {
-            target::check_origin(&migration).await?;
+        let needs_login = accounts.is_enabled();
+        let (existing, reason) = match target::connect(self).await {
+            Err(error) if self.keyspace.is_some() && error.is(|error| error.code() == Some(Code::NotFound)) => {
+                (None, "it does not exist".to_owned())
+            }
+            target => match target::prepare(&source, accounts, target?, self).await? {
+                Plan::Follow(target, base) => return Ok((target, base)),
+                Plan::Restore(existing, reason) => (Some(existing), reason),
+            },
+        };
+        let Some(keyspace) = self.keyspace.clone() else {
+            return Err(Error::Unsuitable(format!(
+                "the default keyspace of a running cluster cannot be seeded, because {reason}. Add --keyspace NAME to \
+                 migrate into a keyspace of its own, or --data-dir to create a new cluster"
+            )));
+        };
+        Credentials { is_enabled: needs_login, ..Credentials::default() }.check_login(&self.target_options)?;
+        if let Some(password) = keyspace.seed(self, existing, &reason, spool).await? {
+            self.target_options = self.target_options.clone().user("root", &password);
+            self.keyspace = Some(Keyspace { root_password: Some(password), ..keyspace });
         }
-        migration.leases.adopt().await?;
-        Ok((migration, base))
+        match target::connect(self).await {
+            Err(Error::Request { source: cause @ quorate_client::Error::Rejected { .. }, .. }) if needs_login => {
+                Err(Error::Unsuitable(format!(
+                    "the keyspace now has the source's users and passwords ({cause}); to continue, run this command \
+                     again with the source's root in --user"
+                )))
+            }
+            target => Ok((target?, None)),
+        }
     }
 
     /// Returns the revision at which the cutover succeeded.
@@ -191,9 +261,13 @@ impl Migrator {
         migration: &Migration,
         auth: &AuthComparison,
         base: Option<Base>,
+        spool: &Spool,
         is_locked: &mut bool,
     ) -> Result<i64> {
         let target = &migration.target;
+        if let Some(base) = &base {
+            spool.start_after(base.revision());
+        }
         if self.cutover {
             match control::request_cutover(target).await? {
                 Response::Done { has_unverified_passwords } => {
@@ -213,17 +287,21 @@ impl Migrator {
         }
         *is_locked = true;
         let work = async {
+            let revision = target.revision().await?;
+            if revision == 1 {
+                control::grant_hold(target).await?;
+            }
             if let Some(base) = base {
                 migration.applied.set(1);
                 base.write(migration).await?;
             } else {
-                migration.applied.set(target.revision().await?);
+                migration.applied.set(revision);
             }
             target.report(&format!("Following the source from revision {}", migration.applied.get()))?;
             tokio::select! {
                 result = cutover::cut_over(migration, auth), if self.cutover => result,
                 result = cutover::serve_requests(migration, auth), if !self.cutover => result,
-                never = follow(migration, auth) => match never? {},
+                never = follow(migration, auth, spool) => match never? {},
             }
         };
         tokio::select! {
@@ -233,10 +311,33 @@ impl Migrator {
     }
 }
 
+/// What an attempt has left on the target.
+#[derive(Default)]
+struct Presence {
+    target: Option<Cluster>,
+    is_locked: bool,
+}
+
+impl Presence {
+    /// A lock or a request that cannot be revoked expires soon, and a hold ends with the next write.
+    async fn end(self, result: &Result<i64>, is_cutover: bool) {
+        let Some(target) = &self.target else { return };
+        if self.is_locked && !matches!(result, Err(Error::AlreadyRunning)) {
+            if matches!(result, Ok(_) | Err(Error::ForeignWrite { .. } | Error::GuardFailed { .. })) {
+                let _ = leases::revoke(target, HOLD).await;
+            }
+            let _ = leases::revoke(target, LOCK).await;
+        } else if is_cutover && result.is_err() {
+            let _ = leases::revoke(target, control::REQUEST).await;
+        }
+    }
+}
+
 /// Keeps the target up to date and verified until something fails.
-async fn follow(migration: &Migration, auth: &AuthComparison) -> Result<Infallible> {
+async fn follow(migration: &Migration, auth: &AuthComparison, spool: &Spool) -> Result<Infallible> {
     tokio::select! {
-        never = follow::replay(migration) => never,
+        never = follow::replay(migration, spool) => never,
+        never = control::keep_hold(migration) => never,
         never = follow::mirror_leases_and_compactions(migration) => never,
         never = follow::report_lag(migration) => never,
         never = verify::verify(migration) => never,

@@ -1,7 +1,7 @@
 //! Downloads a snapshot into a file, encrypted if there is a key, and reads it back.
 
 use std::fs::File;
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Write as _};
 use std::os::unix::fs::FileExt as _;
 
 use quorate_bolt::Source;
@@ -13,6 +13,11 @@ use super::cluster::Cluster;
 use super::error::Result;
 use crate::report::{Progress, Silent};
 
+/// A key that exists only in memory.
+pub fn temporary_keyring() -> Keyring {
+    Keyring::new(MasterKey::new(rand::random()))
+}
+
 /// The plaintext of a downloaded snapshot.
 pub struct SnapshotFile {
     file: File,
@@ -20,15 +25,14 @@ pub struct SnapshotFile {
 }
 
 impl SnapshotFile {
-    /// Streams the snapshot of an up-to-date member into `file`, in the format of `snapshot save`.
+    /// Streams a snapshot into `file`, in the format of `snapshot save`.
     pub async fn download(
         cluster: &Cluster,
         mut file: File,
         keyring: Option<&Keyring>,
         progress: &dyn Progress,
     ) -> Result<Self> {
-        let endpoints = cluster.member().await?.client.endpoints();
-        let mut snapshot = cluster.tag(cluster.client.snapshot(&endpoints[0]).await)?;
+        let mut snapshot = cluster.snapshot().await?;
         let encryptor = keyring.map(|keyring| Encryptor::new(keyring, SNAPSHOT_CONTEXT));
         let mut encryptor = encryptor.transpose().map_err(io::Error::other)?;
         let mut written = 0;
@@ -56,9 +60,7 @@ impl SnapshotFile {
 
     /// Downloads into an unnamed file, under a key that exists only in memory. The cluster may be encrypted at rest.
     pub async fn download_temporary(cluster: &Cluster) -> Result<Self> {
-        let mut key = [0; 32];
-        File::open("/dev/urandom")?.read_exact(&mut key)?;
-        Self::download(cluster, tempfile::tempfile()?, Some(&Keyring::new(MasterKey::new(key))), &Silent).await
+        Self::download(cluster, tempfile::tempfile()?, Some(&temporary_keyring()), &Silent).await
     }
 
     fn read_chunk(&self, key: &StreamKey, index: u64) -> io::Result<Vec<u8>> {

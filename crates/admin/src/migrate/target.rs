@@ -2,18 +2,29 @@
 
 use quorate_client::Error as ClientError;
 use quorate_endpoint::Backoff;
+use quorate_proto::migration::HOLD;
 use quorate_proto::quorate_v1::MaintenanceProgressRequest;
 use tokio::time::Instant;
 
-use super::Migrator;
-use super::auth::{Accounts, AuthComparison, Depth};
+use super::auth::{Accounts, Depth};
 use super::cluster::{Cluster, FIRST_KEY, FIRST_PAGE_LIMIT};
 use super::credentials::{Credentials, is_bcrypt};
 use super::error::{Error, Result, list};
-use super::history::{Base, needs_snapshot};
+use super::history::{Base, Seeding};
+use super::keyspace::Existing;
+use super::preflight::{self, Transfer};
 use super::state::Migration;
 use super::verify::compare_page;
+use super::{Migrator, control};
 use crate::retries::{Retries, is_transient};
+
+/// What the target needs before it can follow the source.
+pub enum Plan {
+    /// Nothing, or the keys of a base. The client replaces the one that was given.
+    Follow(Cluster, Option<Base>),
+    /// A snapshot, for this reason.
+    Restore(Existing, String),
+}
 
 /// Connects to the target once it serves requests.
 pub async fn connect(migrator: &Migrator) -> Result<Cluster> {
@@ -44,43 +55,90 @@ pub async fn connect(migrator: &Migrator) -> Result<Cluster> {
     }
 }
 
-/// Checks that the target is a separate Quorate cluster. If it is empty, gives it the source's `accounts` and returns
-/// the keys that it needs first. The returned client replaces `target`.
-pub async fn prepare(
-    source: &Cluster,
-    accounts: Accounts,
-    target: Cluster,
-    migrator: &Migrator,
-) -> Result<(Cluster, Option<Base>)> {
+/// Checks that the target is a separate Quorate cluster, and that it is empty or a copy of the source. If ordinary
+/// writes can seed it, gives it the source's `accounts`.
+pub async fn prepare(source: &Cluster, accounts: Accounts, target: Cluster, migrator: &Migrator) -> Result<Plan> {
     if !is_quorate(&target).await? {
         return Err(Error::Unsuitable("--endpoints must name the new cluster, but it is not Quorate".to_owned()));
     }
-    let (from, to) = tokio::try_join!(source.header_at(0), target.header_at(0))?;
+    let (from, header) = tokio::try_join!(source.header_at(0), target.header_at(0))?;
     // The ID follows from the peer URLs and the token, so an etcd on another machine may have the same one.
-    if from.cluster_id == to.cluster_id && is_quorate(source).await? {
+    if from.cluster_id == header.cluster_id && is_quorate(source).await? {
         return Err(Error::Unsuitable("--from and --endpoints name clusters with the same ID".to_owned()));
     }
-    if to.revision > 1 {
-        return Ok((target, None));
+    if header.revision > 1 {
+        return resume(source, Existing { target, header }, migrator).await;
     }
-    let base = Base::read(source).await?;
-    if !Accounts::read(&target).await?.is_empty() {
-        let differences = AuthComparison::new(source.clone(), target.clone()).differences(Depth::Complete).await?;
+    let own = Accounts::read(&target).await?;
+    let has_root = own.has_root();
+    let own = if migrator.keyspace.is_some() { own.without_root() } else { own };
+    if !own.is_empty() {
+        let differences = migrator.compare_auth(&target).differences(Depth::Complete).await?;
         if !differences.is_empty() {
             return Err(Error::Unsuitable(format!("the target has users or roles of its own:{}", list(&differences))));
         }
-    } else if !accounts.is_empty() {
-        let credentials = Credentials::download(source).await?;
-        credentials.check_login(&migrator.target_options)?;
-        if !credentials.hashes.values().all(|hash| is_bcrypt(hash)) {
-            return Err(needs_snapshot("some passwords of the source are not hashed with bcrypt"));
-        }
-        target.tag(accounts.copy_to(&target, &credentials).await)?;
-        target.report("Copied the users and roles")?;
-        // The old client found authentication disabled, and would not log in if it also has a certificate.
-        return Ok((migrator.connect_to_target().await?, base));
     }
-    Ok((target, base))
+    let restore = |target, reason: &str| Ok(Plan::Restore(Existing { target, header }, reason.to_owned()));
+    let base = match Base::read(source).await? {
+        Seeding::Snapshot(reason) => return restore(target, &reason),
+        Seeding::Base(base) => Some(base),
+        Seeding::Replay => None,
+    };
+    let needs_accounts = own.is_empty() && !accounts.is_empty();
+    if needs_accounts && has_root && accounts.has_root() {
+        let differences = migrator.compare_auth(&target).differences(Depth::Complete).await?;
+        return if differences.is_empty() {
+            Ok(Plan::Follow(target, base))
+        } else {
+            restore(target, "the source's users must take the place of its root")
+        };
+    }
+    preflight::check(source, &target, Transfer::Keys).await?;
+    if !needs_accounts {
+        return Ok(Plan::Follow(target, base));
+    }
+    let credentials = Credentials::download(source).await?;
+    credentials.check_login(&migrator.target_options)?;
+    if !credentials.hashes.values().all(|hash| is_bcrypt(hash)) {
+        return restore(target, "some passwords of the source are not hashed with bcrypt");
+    }
+    target.tag(accounts.copy_to(&target, &credentials).await)?;
+    target.report("Copied the users and roles")?;
+    // The old client found authentication disabled, and would not log in if it also has a certificate.
+    Ok(Plan::Follow(migrator.connect_to_target().await?, base))
+}
+
+/// A keyspace that the source's compactions have overtaken is seeded again, if its hold shows that no other client has
+/// written to it.
+async fn resume(source: &Cluster, existing: Existing, migrator: &Migrator) -> Result<Plan> {
+    let Existing { target, header } = &existing;
+    let is_held = control::exists(target, HOLD).await?;
+    let migration = Migration::new(source.clone(), target.clone(), migrator.txn_ops_max);
+    match check_origin(&migration).await {
+        Ok(()) if is_held => Ok(Plan::Follow(existing.target, None)),
+        Ok(()) => {
+            preflight::check(source, target, Transfer::Nothing).await.map(|()| Plan::Follow(existing.target, None))
+        }
+        // The process that holds the lock has those revisions in its spool.
+        Err(Error::Overtaken { .. }) if migrator.cutover && control::is_lock_renewed(target).await? => {
+            Ok(Plan::Follow(existing.target, None))
+        }
+        Err(Error::Overtaken { compacted, .. }) if migrator.keyspace.is_some() => {
+            let reason = format!(
+                "the source has compacted its history up to revision {compacted}, but the keyspace is at revision {}",
+                header.revision
+            );
+            // The leader may have been about to revoke the hold when the revision was read.
+            if is_held && control::stays(target, HOLD).await? {
+                return Ok(Plan::Restore(existing, reason));
+            }
+            Err(Error::Unsuitable(format!(
+                "{reason}. It may hold the writes of other clients, so it was not replaced; migrate into another \
+                 keyspace, or delete this one first"
+            )))
+        }
+        Err(error) => Err(error),
+    }
 }
 
 async fn is_quorate(cluster: &Cluster) -> Result<bool> {
@@ -92,7 +150,7 @@ async fn is_quorate(cluster: &Cluster) -> Result<bool> {
 
 /// Checks that the target holds an earlier revision of the source, by its key count and first keys. The other keys are
 /// compared while following, so that a large target does not fall behind.
-pub async fn check_origin(migration: &Migration) -> Result<()> {
+async fn check_origin(migration: &Migration) -> Result<()> {
     let applied = migration.target.revision().await?;
     let newest = migration.source.revision().await?;
     let unrelated =

@@ -7,8 +7,9 @@ use quorate_client::{Event, EventKind};
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
+use quorate_proto::migration::LOCK;
 
-use super::cluster::{Cluster, probe};
+use super::cluster::{Cluster, FIRST_KEY, probe};
 use super::error::Result;
 use super::state::Revision;
 use crate::requests::successor;
@@ -36,7 +37,7 @@ pub fn guarded(
         range_end: Bytes::new(),
     };
     let first = &events[0];
-    let mut compare = vec![modified(&first.kv.key, CompareResult::Less, *number)];
+    let mut compare = vec![copy_mark(), modified(&first.kv.key, CompareResult::Less, *number)];
     if first.kind == EventKind::Delete {
         compare.push(modified(&first.kv.key, CompareResult::Greater, 0));
     }
@@ -45,6 +46,17 @@ pub fn guarded(
     let mut success = vec![op(Request::RequestRange(probe(number - 1)))];
     success.extend(nest(operations, ops_max - 1));
     TxnRequest { compare, success, failure: Vec::new() }
+}
+
+/// Always holds. It tells the members that the migration wrote this, and no other client.
+fn copy_mark() -> Compare {
+    Compare {
+        key: FIRST_KEY,
+        result: CompareResult::NotEqual.into(),
+        target: CompareTarget::Lease.into(),
+        target_union: Some(TargetUnion::Lease(LOCK)),
+        range_end: Bytes::new(),
+    }
 }
 
 /// A transaction that is no larger than the one that the source accepted. The target must be at the preceding revision.

@@ -125,6 +125,16 @@ impl LeaseClock {
         Some(Renewal { ttl_seconds: entry.ttl_seconds, clear_checkpoint })
     }
 
+    /// Gives a lease its full TTL again, even if it has expired. No revocation of it may have been proposed.
+    pub(super) fn restart(&mut self, now: Duration, id: LeaseId) {
+        if let Some(leading) = &mut self.leading
+            && let Some(mut entry) = leading.leases.get(&id).copied()
+        {
+            entry.extend(now);
+            leading.update(id, entry);
+        }
+    }
+
     /// Removes a lease whose revocation has been applied.
     pub fn revoke(&mut self, id: LeaseId) {
         if let Some(leading) = &mut self.leading {

@@ -7,6 +7,7 @@
 
 use super::{Group, GroupState};
 use crate::common::error::Error;
+use crate::common::migration;
 use crate::keyspace::lease_clock::LeaseClock;
 use crate::keyspace::lease_time::LeaseTime;
 use crate::raft::Role;
@@ -328,8 +329,22 @@ impl Driver {
         }
     }
 
+    /// The leases to revoke. During a migration only the source ends a lease, so those of clients start again instead.
+    fn expired(&self) -> Vec<LeaseId> {
+        let now = self.state.lease_now();
+        let mut clock = self.state.leases.lock();
+        let mut expired = clock.expired(now, REVOKES_MAX);
+        if clock.remaining(now, migration::HOLD.id).is_some() {
+            expired.extract_if(.., |id| !migration::is_reserved(*id)).for_each(|id| clock.restart(now, id));
+            if self.state.has_client_write.load(Ordering::Relaxed) {
+                expired.push(migration::HOLD.id);
+            }
+        }
+        expired
+    }
+
     async fn revoke_expired(&self, term: Term) {
-        let expired = self.state.leases.lock().expired(self.state.lease_now(), REVOKES_MAX);
+        let expired = self.expired();
         if expired.is_empty() {
             return;
         }

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use quorate_client::{Client, ConnectOptions, GetOptions, KeyValue};
 use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
-use quorate_testkit::{Process, ProcessCluster, Server};
+use quorate_testkit::{Process, ProcessCluster, Server, Signal};
 use quorate_tests::quorate::Quorate;
 use quorate_tests::tools::{bundled, in_path, scratch_dir, skip};
 
@@ -45,6 +45,11 @@ impl Cluster {
     /// The Prometheus metrics of the first member.
     pub fn metrics(&self) -> String {
         self.processes.member(0).metrics().unwrap()
+    }
+
+    /// Signals the first member.
+    pub fn signal(&self, signal: Signal) {
+        self.processes.process(0).signal(signal);
     }
 
     pub async fn kill_leader(&self) {

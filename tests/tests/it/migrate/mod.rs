@@ -8,6 +8,7 @@ use quorate_testkit::Signal;
 use self::harness::*;
 
 mod harness;
+mod keyspace;
 mod nightly;
 
 async fn put_all(client: &Client, keys: impl Iterator<Item = String>, lease: i64) {

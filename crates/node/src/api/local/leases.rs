@@ -57,8 +57,7 @@ impl LocalKeyspace {
             return Err(Error::Rejected(Rejection::LeaseTtlTooLarge));
         }
         self.group().admit_space(LEASE_BYTES).await?;
-        let election_ms = self.running.config.election_timeout.as_millis() as i64;
-        let ttl_seconds = ttl_seconds.max((election_ms * 3 / 2 + 999) / 1000);
+        let ttl_seconds = ttl_seconds.max(self.running.config.lease_ttl_seconds_min());
         loop {
             let chosen = if id.is_some() { id } else { LeaseId::new(self.random_id()) };
             let result = self.write(Command::LeaseGrant { id: chosen, ttl_seconds }).await;

@@ -7,6 +7,7 @@
 use crate::cluster::catalog::Catalog;
 use crate::common::config::Config;
 use crate::common::error::Error;
+use crate::common::migration;
 use crate::data_dir::encryption::{Ciphers, SpoolCipher};
 use crate::data_dir::storage::open_store;
 use crate::env::Env;
@@ -203,6 +204,9 @@ impl Spool {
         let mut meta = file.finish()?.0.with_times(&self.request.revision_times);
         // The alarms name the old members. Without a version, no replica serves before the keyspace's setup.
         meta.clear_alarms_and_versions();
+        if self.request.is_migration {
+            meta.set_lease(migration::HOLD);
+        }
         let new = without_members(self.request.revision_bump);
         installer.finish_as_new(&meta, new).map_err(Error::from)?;
         env.disk().sync_dir(&self.config.data_dir).map_err(disk_error)?;

@@ -47,6 +47,18 @@ pub struct MigrateArgs {
     #[arg(long, value_name = "FILE")]
     from_cacert: Option<String>,
 
+    /// Root of the default keyspace, if --keyspace must be restored from a snapshot [default: --user]
+    #[arg(long, value_name = "NAME[:PASSWORD]")]
+    admin_user: Option<String>,
+
+    /// Client certificate (PEM) for the same purpose [default: --cert]
+    #[arg(long, value_name = "FILE", requires = "admin_key")]
+    admin_cert: Option<String>,
+
+    /// Private key (PEM) for --admin-cert
+    #[arg(long, value_name = "FILE", requires = "admin_cert")]
+    admin_key: Option<String>,
+
     /// The target's limit on operations per transaction
     #[arg(long, default_value_t = 128, value_parser = clap::value_parser!(u32).range(8..), value_name = "NUMBER")]
     max_txn_ops: u32,
@@ -83,13 +95,34 @@ impl MigrateArgs {
     async fn prepare(&self, context: &Context) -> Result<Migrator, CliError> {
         let source = connect("source", &self.source_context(context)).await?;
         let endpoints = context.endpoints().await?;
-        let migrator = Migrator::new(source, &endpoints, context.connect_options(&endpoints)?)
+        let mut migrator = Migrator::new(source, &endpoints, context.connect_options(&endpoints)?)
             .cutover(self.cutover)
             .max_txn_ops(self.max_txn_ops as usize)
             .target_wait((!self.seed.is_requested()).then_some(context.options.command_timeout))
             .reporter(Arc::new(TerminalReporter));
+        if let Some(name) = context.named_keyspace() {
+            let admin = self.admin_context(context).connect_options(&endpoints)?;
+            let root = context.credentials()?.filter(|(user, _)| user == "root");
+            migrator = migrator.keyspace(name, admin, root.map(|(_, password)| password));
+        }
         self.seed.run(&migrator, context).await?;
         Ok(migrator)
+    }
+
+    /// The context for the default keyspace. A user would take precedence over the administrator's certificate.
+    fn admin_context(&self, context: &Context) -> Context {
+        if self.admin_user.is_none() && self.admin_cert.is_none() {
+            return context.without_keyspace();
+        }
+        let options = GlobalOptions {
+            keyspace: None,
+            user: self.admin_user.clone(),
+            password: None,
+            cert: self.admin_cert.clone().or_else(|| context.options.cert.clone()),
+            key: self.admin_key.clone().or_else(|| context.options.key.clone()),
+            ..context.options.clone()
+        };
+        Context::new(options, context.has_explicit_timeout)
     }
 
     /// The context for the source. The global keyspace, discovery, TLS and credential options apply only to the target.
