@@ -428,6 +428,28 @@ def test_a_time_from_the_history_is_reverted_to_even_after_compaction(page, daem
     expect(page.get_by_role("alert")).to_contain_text("no record of that time")
 
 
+def test_a_compacted_deletion_is_found_and_undone_from_the_history_tab(page, daemons, work):
+    flags = [*FLAGS, f"--backup-url=file://{work}/b", "--backup-revert-without-auth"]
+    member = Cluster(daemons, work, size=1, flags=lambda _: flags)
+    wait_for("a base", lambda: "restorable" in member.cli("backup", "list", f"file://{work}/b", check=False).stdout)
+    put_many(member, [f"app/{MARKUP}{number}" for number in range(3)])
+    member.cli("del", "app/", "--prefix")
+    member.cli("compaction", put(member, "other", ""))
+    put(member, MARKUP, "")
+    visit(page, member, "changes/")
+    lines = page.locator(".revisions li")
+    expect(lines).to_contain_text([MARKUP])
+    expect(page.get_by_text("Older changes have been compacted")).to_be_visible()
+
+    button(page, "Read older changes from the backup").click()
+    expect(lines).to_contain_text([MARKUP, "other", "Deleted3 keys under app/", "Written3 keys under app/"])
+    expect(page.get_by_text("There are no earlier changes")).to_be_visible()
+    expect(page.locator("main img")).to_have_count(0)
+    lines.nth(2).get_by_role("link", name="Revert to before this").click()
+    revert(page, "3 keys")
+    assert len(contents(member)) == 5
+
+
 def test_a_reader_can_preview_a_revert_but_neither_write_nor_locate_the_backup(page, daemons, work):
     url = f"file://{work}/archive"
     member = Cluster(daemons, work, size=1, flags=lambda _: [*FLAGS, f"--backup-url={url}"])

@@ -88,8 +88,10 @@ pub enum ClientCommand {
                             quorate ls /registry/pods/\n  quorate ls user: --separator :")]
     Ls(LsArgs),
 
-    /// Print the versions of a key, newest first
-    #[command(after_help = "Compaction discards old versions.\n\nExample:\n  quorate history greeting --limit 10")]
+    /// Print the versions of a key or the changes under a prefix, newest first
+    #[command(after_help = "Compaction discards old versions, but a continuous backup keeps them.\n\nExamples:\n  \
+                            quorate history greeting --limit 10\n  quorate history config/ --prefix --deletions \
+                            --since '6h ago'")]
     History(HistoryArgs),
 
     /// Print the keys that differ between two revisions

@@ -38,6 +38,7 @@ mod moment;
 pub mod options;
 #[doc(hidden)]
 pub mod output;
+mod past;
 #[doc(hidden)]
 pub mod saved_contexts;
 #[doc(hidden)]

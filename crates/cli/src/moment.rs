@@ -3,9 +3,6 @@
 use std::str::FromStr;
 use std::time::{Duration, SystemTime};
 
-use quorate_client::Client;
-
-use crate::commands::browse::failure;
 use crate::error::CliError;
 use crate::{go_compat, time_input};
 
@@ -45,19 +42,6 @@ impl FromStr for Moment {
 }
 
 impl Moment {
-    /// The revision. Asks the cluster for that of a time.
-    pub async fn resolve(self, client: &Client) -> Result<i64, CliError> {
-        match self {
-            Self::Revision(revision) => Ok(revision),
-            Self::Time(time) => client.db().revision_at(time).await.map_err(failure)?.ok_or_else(|| {
-                let time = humantime::format_rfc3339_millis(time);
-                CliError::failed(format!(
-                    "the keyspace has no record of its revision at {time}; give a revision instead"
-                ))
-            }),
-        }
-    }
-
     /// The revision, for a request that is built without a connection.
     pub fn revision(self) -> Result<i64, CliError> {
         match self {

@@ -23,6 +23,7 @@ pub struct BrowseOptions {
     limit: u32,
     pub(crate) revision: i64,
     serializable: bool,
+    reads_backup: bool,
 }
 
 impl BrowseOptions {
@@ -54,6 +55,12 @@ impl BrowseOptions {
     /// Reads the member's local state. This is cheaper and works without a leader, but the result may be stale.
     pub fn serializable(self) -> Self {
         Self { serializable: true, ..self }
+    }
+
+    /// Makes [`list`](Client::list), [`diff`](Client::diff) and [`usage`](Client::usage) read a compacted revision from the
+    /// keyspace's continuous backup. That needs the root role, and waits until a member has replayed the backup.
+    pub fn read_backup(self) -> Self {
+        Self { reads_backup: true, ..self }
     }
 
     /// The page of a response that continues at the key `next`.
@@ -140,7 +147,12 @@ impl Client {
         let separator = options.separator.clone();
         let start = options.start.clone();
         let request = request!(ListRequest, options, prefix: prefix, separator: separator, start: start);
-        let response = self.browse().list(request).await?;
+        let response = match self.browse().list(request.clone()).await {
+            Err(error) if error.is_compacted() && options.reads_backup => {
+                self.read_archive(options.revision, |read| read.list = Some(request)).await?.list.unwrap_or_default()
+            }
+            response => response?,
+        };
         Ok(options.page(response.revision, response.entries, response.next))
     }
 
@@ -184,8 +196,52 @@ impl Client {
         let prefix = prefix.into().into();
         let start = options.start.clone();
         let request = request!(DiffRequest, options, prefix: prefix, from_revision: from_revision, start: start);
-        let response = self.browse().diff(request).await?;
+        let response = match self.browse().diff(request.clone()).await {
+            Err(error) if error.is_compacted() && options.reads_backup => self.diff_from_archive(request).await?,
+            response => response?,
+        };
         Ok(options.page(response.revision, response.changes, response.next))
+    }
+
+    async fn diff_from_archive(&self, request: pb::DiffRequest) -> Result<pb::DiffResponse, Error> {
+        loop {
+            match self.past().archive_diff(request.clone()).await {
+                Ok(response) if response.replay.is_some() => {}
+                // The later revision is compacted too.
+                Err(error) if error.is_compacted() => {
+                    let response = self.read_archive(request.revision, |read| read.diff = Some(request)).await?;
+                    return Ok(response.diff.unwrap_or_default());
+                }
+                response => return response,
+            }
+        }
+    }
+
+    async fn read_archive(
+        &self,
+        revision: i64,
+        add_read: impl FnOnce(&mut pb::ArchiveReadRequest),
+    ) -> Result<pb::ArchiveReadResponse, Error> {
+        let mut request = pb::ArchiveReadRequest::default();
+        request.revision = revision;
+        add_read(&mut request);
+        self.archive_read(request, |_| {}).await
+    }
+
+    /// Repeats the request until a member has replayed the backup. Each call waits a moment for that.
+    #[doc(hidden)]
+    pub async fn archive_read(
+        &self,
+        request: pb::ArchiveReadRequest,
+        mut on_progress: impl FnMut(pb::ReplayProgress),
+    ) -> Result<pb::ArchiveReadResponse, Error> {
+        loop {
+            let response = self.change_log().archive_read(request.clone()).await?;
+            match response.replay {
+                Some(progress) => on_progress(progress),
+                None => return Ok(response),
+            }
+        }
     }
 
     /// Counts the keys and bytes under each prefix of one level, largest first. The entry for `prefix` itself counts
@@ -208,11 +264,18 @@ impl Client {
         let mut request = request!(UsageRequest, options, prefix: prefix, separator: separator, start: start);
         let mut totals: BTreeMap<Bytes, PrefixUsage> = BTreeMap::new();
         loop {
-            let response = self.browse().usage(request.clone()).await?;
+            let response = match self.browse().usage(request.clone()).await {
+                Err(error) if error.is_compacted() && options.reads_backup => {
+                    let add_read = |read: &mut pb::ArchiveReadRequest| read.usage = Some(request.clone());
+                    self.read_archive(request.revision, add_read).await?.usage.unwrap_or_default()
+                }
+                response => response?,
+            };
             for part in response.prefixes {
                 let total = totals.entry(part.prefix.clone()).or_default();
-                (total.prefix, total.keys, total.bytes) =
-                    (part.prefix, total.keys + part.keys, total.bytes + part.bytes);
+                total.prefix = part.prefix;
+                total.keys += part.keys;
+                total.bytes += part.bytes;
             }
             request.revision = response.revision;
             request.start = response.next;

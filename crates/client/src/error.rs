@@ -123,6 +123,19 @@ impl Error {
         matches!(self, Error::WatchCompacted { .. }) || self.is_rejected_with(text::COMPACTED)
     }
 
+    /// Why a member does not read its backup, if this is the error of such a read and says so.
+    #[doc(hidden)]
+    pub fn backup_refusal(&self) -> Option<&str> {
+        match self {
+            _ if self.is_permission_denied() => {
+                Some("permission denied: only the keyspace's root may read its backup, if it has one")
+            }
+            _ if self.is_unimplemented() => Some("the member is too old to read its backup"),
+            Error::Rejected { code: Code::FailedPrecondition, message } => Some(message),
+            _ => None,
+        }
+    }
+
     /// Whether the requested revision does not exist yet.
     pub fn is_future_revision(&self) -> bool {
         self.is_rejected_with(text::FUTURE_REVISION)

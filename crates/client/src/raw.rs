@@ -332,6 +332,16 @@ service! {
 }
 
 service! {
+    /// What happened to the keys, also before the last compaction.
+    ChangeLog at "quorate.v1.ChangeLog" {
+        /// Returns a page of the revisions that changed a key or a prefix.
+        changes = "Changes" range (qpb::ChangesRequest) -> qpb::ChangesResponse;
+        /// Executes a read at a point in the continuous backup. Repeat the call while the response has `replay`.
+        archive_read = "ArchiveRead" read (qpb::ArchiveReadRequest) -> qpb::ArchiveReadResponse;
+    }
+}
+
+service! {
     /// The state of the whole cluster, from any one member.
     Overview at "quorate.v1.Overview" {
         /// Returns every member's state and report, and the findings of a health check.
@@ -433,6 +443,8 @@ accessors! {
     browse -> Browse;
     /// Returns the raw Past service.
     past -> Past;
+    /// Returns the raw ChangeLog service.
+    change_log -> ChangeLog;
     /// Returns the raw Overview service.
     overview -> Overview;
     /// Returns the raw Activity service.

@@ -58,6 +58,8 @@ mod snapshot;
 mod timeline;
 mod trash;
 
+#[doc(hidden)]
+pub use api::Replaced;
 #[cfg(feature = "store")]
 pub use api::TemporaryNode;
 pub use api::{

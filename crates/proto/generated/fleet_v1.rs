@@ -489,6 +489,16 @@ pub struct KeyspaceRecord {
     /// The latest recovery, if there was one.
     #[prost(message, optional, tag = "9")]
     pub recovery: ::core::option::Option<Recovery>,
+    /// The deleted keyspaces that this one continues through undeletes, newest first. The backup has its past under their IDs.
+    #[prost(message, repeated, tag = "10")]
+    pub predecessors: ::prost::alloc::vec::Vec<Predecessor>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Predecessor {
+    #[prost(uint32, tag = "1")]
+    pub id: u32,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
 }
 /// Rebuilds a keyspace from one replica.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -735,6 +745,9 @@ pub struct UploadBegin {
     /// As in SnapshotBegin. A snapshot file has no place for them.
     #[prost(bytes = "bytes", tag = "6")]
     pub revision_times: ::prost::bytes::Bytes,
+    /// As in KeyspaceRestoreStart.
+    #[prost(bool, tag = "7")]
+    pub is_migration: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UploadState {

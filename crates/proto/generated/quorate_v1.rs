@@ -518,6 +518,15 @@ pub struct MemberReportResponse {
     /// keyspace, for all keyspaces together.
     #[prost(bool, tag = "15")]
     pub is_overloaded: bool,
+    /// The version of Quorate that the member runs. Empty if that is 0.3.0 or earlier.
+    #[prost(string, tag = "16")]
+    pub version: ::prost::alloc::string::String,
+    /// The value of `--max-request-bytes`. 0 from version 0.3.0 and earlier, as is the next field.
+    #[prost(uint64, tag = "17")]
+    pub max_request_bytes: u64,
+    /// The shortest TTL that a lease gets, which follows from `--election-timeout`.
+    #[prost(int64, tag = "18")]
+    pub min_lease_ttl_seconds: i64,
     /// Identifies the history that this member has of the keyspace, and changes with each recovery. 0 if unknown.
     #[prost(uint64, tag = "20")]
     pub history_id: u64,
@@ -525,9 +534,6 @@ pub struct MemberReportResponse {
     /// keyspace.
     #[prost(bool, tag = "21")]
     pub accepts_clients_as_peers: bool,
-    /// The version of Quorate that the member runs. Empty if that is 0.3.0 or earlier.
-    #[prost(string, tag = "16")]
-    pub version: ::prost::alloc::string::String,
 }
 /// A bucket of a latency histogram. Buckets are in ascending order, and empty ones are omitted.
 #[non_exhaustive]
@@ -1009,6 +1015,12 @@ pub struct RevisionAtResponse {
     /// keyspace has no record of the time, or the leader's clock jumped around it.
     #[prost(int64, tag = "2")]
     pub revision: i64,
+    /// The oldest revision in the history. 0 if it was never compacted, and from version 0.3.0.
+    #[prost(int64, tag = "3")]
+    pub compact_revision: i64,
+    /// Whether the keyspace has a continuous backup. Never set by version 0.3.0.
+    #[prost(bool, tag = "4")]
+    pub has_backup: bool,
 }
 /// Requests a page of the entries directly under a prefix.
 #[non_exhaustive]
@@ -1146,7 +1158,7 @@ pub struct DiffResponse {
     /// The `start` of the next page. Empty on the last page.
     #[prost(bytes = "bytes", tag = "4")]
     pub next: ::prost::bytes::Bytes,
-    /// Only from `ArchiveDiff`: the revision of `before`.
+    /// Only from the backup: the revision of `before`.
     #[prost(int64, tag = "5")]
     pub from_revision: i64,
     /// Only from `ArchiveDiff`. If it is set, there is no page yet: repeat the request.
@@ -1256,6 +1268,117 @@ pub struct PutWithTtlResponse {
     /// The granted TTL.
     #[prost(int64, tag = "4")]
     pub ttl_seconds: i64,
+}
+/// Requests a page of the revisions that changed some keys.
+#[non_exhaustive]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChangesRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    /// Selects all keys that begin with `key`, which may then be empty.
+    #[prost(bool, tag = "2")]
+    pub is_prefix: bool,
+    /// The maximum number of revisions. 0 means a full page.
+    #[prost(uint32, tag = "3")]
+    pub limit: u32,
+    /// Skips the revisions after this one. 0 means the latest.
+    #[prost(int64, tag = "4")]
+    pub revision: i64,
+    /// Reads this member's state without contacting the leader.
+    #[prost(bool, tag = "5")]
+    pub serializable: bool,
+    /// Skips all puts.
+    #[prost(bool, tag = "6")]
+    pub only_deletions: bool,
+}
+/// A page of revisions, newest first.
+#[non_exhaustive]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ChangesResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<crate::etcdserverpb::ResponseHeader>,
+    /// The newest revision that was examined. From the backup, it is below the requested one if there is a gap between them.
+    #[prost(int64, tag = "2")]
+    pub revision: i64,
+    #[prost(message, repeated, tag = "3")]
+    pub changes: ::prost::alloc::vec::Vec<RevisionChanges>,
+    /// The `revision` of the next page. 0 on the last page.
+    #[prost(int64, tag = "4")]
+    pub next: i64,
+    /// The pages cover the changes after this revision. Request it from `ArchiveRead` to get earlier ones.
+    #[prost(int64, tag = "5")]
+    pub known_after_revision: i64,
+    /// When the revision after that one was written, in seconds since the Unix epoch. 0 if that is not known.
+    #[prost(uint64, tag = "6")]
+    pub known_since_seconds: u64,
+}
+/// What one revision did to the selected keys.
+#[non_exhaustive]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RevisionChanges {
+    #[prost(int64, tag = "1")]
+    pub revision: i64,
+    /// Since the Unix epoch. 0 if it is not known.
+    #[prost(uint64, tag = "2")]
+    pub time_seconds: u64,
+    #[prost(uint64, tag = "3")]
+    pub puts: u64,
+    #[prost(uint64, tag = "4")]
+    pub deletions: u64,
+    /// The smallest and the largest of the keys.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub first_key: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "6")]
+    pub last_key: ::prost::bytes::Bytes,
+    /// What was put, if the request was for one key.
+    #[prost(message, optional, tag = "7")]
+    pub kv: ::core::option::Option<crate::mvccpb::KeyValue>,
+}
+/// Requests a read at a point in the backup. Without a read, it only replays the backup and finds the revision.
+#[non_exhaustive]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ArchiveReadRequest {
+    /// The point. It takes the place of the read's own `revision`.
+    #[prost(int64, tag = "1")]
+    pub revision: i64,
+    /// The point, if `revision` is 0. Since the Unix epoch.
+    #[prost(uint64, tag = "2")]
+    pub time_millis: u64,
+    /// At most one of the reads is set.
+    #[prost(message, optional, tag = "3")]
+    pub range: ::core::option::Option<crate::etcdserverpb::RangeRequest>,
+    #[prost(message, optional, tag = "4")]
+    pub list: ::core::option::Option<ListRequest>,
+    #[prost(message, optional, tag = "5")]
+    pub usage: ::core::option::Option<UsageRequest>,
+    /// Its `from_revision` is read from the backup too.
+    #[prost(message, optional, tag = "6")]
+    pub diff: ::core::option::Option<DiffRequest>,
+    #[prost(message, optional, tag = "7")]
+    pub changes: ::core::option::Option<ChangesRequest>,
+}
+/// The result of the read that was requested.
+#[non_exhaustive]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ArchiveReadResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<crate::etcdserverpb::ResponseHeader>,
+    /// If it is set, there is no result yet: repeat the request.
+    #[prost(message, optional, tag = "2")]
+    pub replay: ::core::option::Option<ReplayProgress>,
+    /// The revision at the point.
+    #[prost(int64, tag = "3")]
+    pub revision: i64,
+    #[prost(message, optional, tag = "4")]
+    pub range: ::core::option::Option<crate::etcdserverpb::RangeResponse>,
+    #[prost(message, optional, tag = "5")]
+    pub list: ::core::option::Option<ListResponse>,
+    #[prost(message, optional, tag = "6")]
+    pub usage: ::core::option::Option<UsageResponse>,
+    #[prost(message, optional, tag = "7")]
+    pub diff: ::core::option::Option<DiffResponse>,
+    #[prost(message, optional, tag = "8")]
+    pub changes: ::core::option::Option<ChangesResponse>,
 }
 /// Generated client implementations.
 pub mod browse_client {
@@ -2190,6 +2313,373 @@ pub mod past_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// Generated client implementations.
+pub mod change_log_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Shows what happened to the keys, also before the last compaction.
+    #[derive(Debug, Clone)]
+    pub struct ChangeLogClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> ChangeLogClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> ChangeLogClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            ChangeLogClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Returns the revisions that changed a key or a prefix, newest first. The cost depends on the keys under the prefix.
+        pub async fn changes(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ChangesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ChangesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.v1.ChangeLog/Changes",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.v1.ChangeLog", "Changes"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Executes a read at a point that only the continuous backup has. Access and errors are as for `ArchiveDiff`.
+        pub async fn archive_read(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ArchiveReadRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ArchiveReadResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.v1.ChangeLog/ArchiveRead",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.v1.ChangeLog", "ArchiveRead"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod change_log_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with ChangeLogServer.
+    #[async_trait]
+    pub trait ChangeLog: std::marker::Send + std::marker::Sync + 'static {
+        /// Returns the revisions that changed a key or a prefix, newest first. The cost depends on the keys under the prefix.
+        async fn changes(
+            &self,
+            request: tonic::Request<super::ChangesRequest>,
+        ) -> std::result::Result<tonic::Response<super::ChangesResponse>, tonic::Status>;
+        /// Executes a read at a point that only the continuous backup has. Access and errors are as for `ArchiveDiff`.
+        async fn archive_read(
+            &self,
+            request: tonic::Request<super::ArchiveReadRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ArchiveReadResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Shows what happened to the keys, also before the last compaction.
+    #[derive(Debug)]
+    pub struct ChangeLogServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> ChangeLogServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for ChangeLogServer<T>
+    where
+        T: ChangeLog,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/quorate.v1.ChangeLog/Changes" => {
+                    #[allow(non_camel_case_types)]
+                    struct ChangesSvc<T: ChangeLog>(pub Arc<T>);
+                    impl<T: ChangeLog> tonic::server::UnaryService<super::ChangesRequest>
+                    for ChangesSvc<T> {
+                        type Response = super::ChangesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ChangesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ChangeLog>::changes(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ChangesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.v1.ChangeLog/ArchiveRead" => {
+                    #[allow(non_camel_case_types)]
+                    struct ArchiveReadSvc<T: ChangeLog>(pub Arc<T>);
+                    impl<
+                        T: ChangeLog,
+                    > tonic::server::UnaryService<super::ArchiveReadRequest>
+                    for ArchiveReadSvc<T> {
+                        type Response = super::ArchiveReadResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ArchiveReadRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ChangeLog>::archive_read(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ArchiveReadSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for ChangeLogServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "quorate.v1.ChangeLog";
+    impl<T> tonic::server::NamedService for ChangeLogServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
 /// The settings of a keyspace. An absent field takes its default at creation, and is left unchanged by an update.
 #[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2291,6 +2781,15 @@ pub struct KeyspaceRestoreStart {
     /// Accepts a file whose trailing SHA-256 is missing or wrong.
     #[prost(bool, tag = "5")]
     pub skip_hash_check: bool,
+    /// Set by `quorate migrate`. No lease of the keyspace expires until the cutover, or until another client writes.
+    #[prost(bool, tag = "6")]
+    pub is_migration: bool,
+    /// Only in a migration: the keyspace that has the name now. It passes on its settings, and moves to the trash once the
+    /// file has been loaded. The restore fails if that keyspace is then at another revision than `replaces_revision`.
+    #[prost(uint64, tag = "7")]
+    pub replaces_cluster_id: u64,
+    #[prost(int64, tag = "8")]
+    pub replaces_revision: i64,
 }
 /// Describes a restored keyspace.
 #[non_exhaustive]
@@ -4417,6 +4916,9 @@ pub struct TimelineSide {
     /// The size of its largest replica, which is the most that a member needs for its trash. 0 if unknown.
     #[prost(uint64, tag = "11")]
     pub disk_bytes: u64,
+    /// The revisions that no other side has. 0 if that is not known.
+    #[prost(int64, tag = "12")]
+    pub own_revisions: i64,
 }
 #[non_exhaustive]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

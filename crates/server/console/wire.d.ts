@@ -40,6 +40,23 @@ interface DiffResponse {
   replay?: ReplayProgress;
 }
 
+interface RevisionChanges {
+  revision: string;
+  time_seconds?: string;
+  puts?: string;
+  deletions?: string;
+  first_key: string;
+  last_key: string;
+}
+
+interface ChangesResponse {
+  revision: string;
+  changes?: RevisionChanges[];
+  next?: string;
+  known_after_revision?: string;
+  known_since_seconds?: string;
+}
+
 interface RangeResponse {
   header: { revision: string; cluster_id: string };
   kvs?: KeyValue[];
@@ -225,6 +242,8 @@ interface Responses {
   "lease/revoke": object;
   "lease/timetolive": LeaseStatus;
   "quorate/archive-diff": DiffResponse;
+  "quorate/archive-read": { replay?: ReplayProgress; changes?: ChangesResponse };
+  "quorate/changes": ChangesResponse;
   "quorate/diff": DiffResponse;
   "quorate/history": { events?: KeyEvent[]; time_seconds?: string[]; compact_revision?: string; next?: string };
   "quorate/keyspace/create": { root_password?: string };
@@ -234,7 +253,7 @@ interface Responses {
   "quorate/keyspace/update": object;
   "quorate/list": { entries?: ListEntry[]; next?: string };
   "quorate/overview": Overview;
-  "quorate/revision-at": { revision?: string };
+  "quorate/revision-at": { revision?: string; has_backup?: boolean };
   "quorate/top": Top;
   "quorate/trash/list": {
     entries?: TrashEntry[];

@@ -4,6 +4,7 @@
 
 use crate::compression::RawRecord;
 use crate::engine::get_each;
+use crate::index::Kind;
 use crate::store::Generation;
 use crate::write_buffer::StoredRecord;
 use crate::{Result, StorageError, rows};
@@ -53,6 +54,30 @@ impl ReadView {
         let mut revs = self.generation.index.versions(key, self.oldest, at.min(self.revision), limit);
         revs.dedup_by_key(|rev| rev.main);
         revs
+    }
+
+    /// Visits the writes to `range` in the revisions after `after`, up to `until`, without reading the engine. The keys
+    /// are in order, and the writes to each are newest first. `visit` also learns whether a write is a deletion, and
+    /// breaks to skip the older writes to that key. It must not read from the store.
+    #[doc(hidden)]
+    pub fn visit_writes(
+        &self,
+        range: &KeyRange,
+        after: Revision,
+        until: Revision,
+        visit: &mut dyn FnMut(Rev, bool) -> ControlFlow<()>,
+    ) {
+        let visit = |rev, kind| visit(rev, kind == Kind::Delete);
+        self.generation.index.visit_writes(range, after.max(self.oldest), until.min(self.revision), visit);
+    }
+
+    /// A view from this one's oldest revision to the store's newest, even if the store has been compacted since.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn extended(&self) -> Self {
+        let mut view = self.clone();
+        view.revision = self.generation.published.lock().revision;
+        view
     }
 
     /// Like [`View::record`], but returns `None` instead of reading the engine, so it never waits for the disk.

@@ -171,14 +171,7 @@ impl<'a> Source<'a> {
     }
 
     fn explain(&self, error: ClientError) -> Error {
-        let reason = match error {
-            _ if error.is_permission_denied() => {
-                "permission denied: only the keyspace's root may read its backup, if it has one".into()
-            }
-            _ if error.is_unimplemented() => "the member is too old to read its backup".into(),
-            ClientError::Rejected { code: Code::FailedPrecondition, message } => message,
-            other => return other.into(),
-        };
+        let Some(reason) = error.backup_refusal() else { return error.into() };
         Error::Point(match self.revision {
             0 => format!("the keyspace has no record of its revision at that time, and {reason}"),
             revision => format!("revision {revision} has been compacted, and {reason}"),

@@ -18,7 +18,7 @@ mod target;
 
 pub use cluster::{KeyspaceOutcome, RestoredCluster};
 pub use listing::Archive;
-pub(crate) use own_point::Missed;
+pub(crate) use own_point::{Missed, Place};
 pub use plan::Plan;
 pub use snapshot::PointSnapshot;
 pub use summary::{KeyspaceBackup, Point, Timeline, TimelineOrigin, Window};

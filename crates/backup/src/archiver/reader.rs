@@ -1,14 +1,14 @@
-//! Lets the node's recoveries and reverts read the archive that this member writes to, and no other.
+//! Lets the node's recoveries and reads of the past use the archive that this member writes to, and no other.
 
 use super::context::Context;
 use super::resume::own_timeline;
-use crate::archive::Missed;
+use crate::archive::{Missed, Place};
 use crate::error::{BackupError, Result};
 use crate::{Archive, BackupUrl, Target};
 use futures::future::BoxFuture;
 use quorate_core::GroupId;
 use quorate_endpoint::Backoff;
-use quorate_node::archive::{ArchiveReader, ArchivedHistory, ArchivedLog, Moment, PointError};
+use quorate_node::archive::{ArchiveReader, ArchivedHistory, ArchivedLog, Incarnation, Moment, PointError};
 use quorate_node::env::bulkhead;
 use std::time::{Duration, UNIX_EPOCH};
 use tokio::time::{Instant, timeout};
@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout};
 /// How long the store may take to answer a first request, and then to list a large archive.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 const LISTING_TIMEOUT: Duration = Duration::from_secs(40);
-/// How long a revert waits for the latest writes to be archived.
+/// How long a read of the past waits for the latest writes to be archived.
 const LAG_TIMEOUT: Duration = Duration::from_secs(10);
 
 type Reply<'a, T> = BoxFuture<'a, std::result::Result<T, String>>;
@@ -36,17 +36,29 @@ impl Context {
 
     async fn find_log(
         &self,
-        id: GroupId,
-        name: &str,
-        target: Target,
+        keyspace: &Incarnation,
+        moment: Moment,
+        can_wait: bool,
     ) -> Result<std::result::Result<Box<dyn ArchivedLog>, Missed>> {
         let Some(tail) = own_timeline(self).await? else { return Ok(Err(Missed::no_backup())) };
-        let named = (id != self.source.keyspace_id()).then_some((id, name));
-        match self.open_archive().await {
-            Ok(archive) => Ok(archive.log_until(&tail.timeline.to_string(), named, target, self.source.keyring())),
-            Err(BackupError::Target(_)) => Ok(Err(Missed::no_backup())),
-            Err(error) => Err(error),
-        }
+        let archive = match self.open_archive().await {
+            Err(BackupError::Target(_)) => return Ok(Err(Missed::no_backup())),
+            archive => archive?,
+        };
+        let place = match self.source.keyspace_id() {
+            owner if owner == keyspace.id => Place::Own,
+            GroupId::DEFAULT => Place::Named(keyspace.id, &keyspace.name),
+            _ => Place::Predecessor(keyspace.cluster_id),
+        };
+        let histories = archive.histories(&tail.timeline.to_string(), place);
+        let keyring = self.source.keyring();
+        Ok(match moment {
+            Moment::Revision(revision) => archive.log_until(&histories, Target::Revision(revision), keyring),
+            Moment::TimeMillis(millis) => {
+                archive.log_until(&histories, Target::Time(UNIX_EPOCH + Duration::from_millis(millis)), keyring)
+            }
+            Moment::WriteUntil(revision) => archive.log_of_write_until(&histories, revision, can_wait, keyring),
+        })
     }
 
     async fn open_archive(&self) -> Result<Archive> {
@@ -87,20 +99,17 @@ impl ArchiveReader for Context {
 
     fn log_until<'a>(
         &'a self,
-        id: GroupId,
-        name: &'a str,
+        keyspace: &'a Incarnation,
         moment: Moment,
     ) -> BoxFuture<'a, std::result::Result<Box<dyn ArchivedLog>, PointError>> {
-        let target = match moment {
-            Moment::Revision(revision) => Target::Revision(revision),
-            Moment::TimeMillis(millis) => Target::Time(UNIX_EPOCH + Duration::from_millis(millis)),
-        };
         Box::pin(async move {
             let deadline = Instant::now() + LAG_TIMEOUT;
             let mut backoff = Backoff::BACKGROUND;
             loop {
-                match self.with_timeout(self.find_log(id, name, target)).await.map_err(PointError::Unreadable)? {
-                    Err(missed) if missed.may_arrive && Instant::now() < deadline => backoff.wait().await,
+                let can_wait = Instant::now() < deadline;
+                let found = self.with_timeout(self.find_log(keyspace, moment, can_wait)).await;
+                match found.map_err(PointError::Unreadable)? {
+                    Err(missed) if missed.may_arrive && can_wait => backoff.wait().await,
                     outcome => return outcome.map_err(|missed| PointError::Refused(missed.reason)),
                 }
             }

@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 
 use clap::{Args, ValueEnum};
+use quorate_client::Client;
 use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse};
 
@@ -12,6 +13,7 @@ use crate::go_compat::quote;
 use crate::key_range::Range;
 use crate::moment::Moment;
 use crate::output::{Format, Printer, Reply, decoded, write};
+use crate::past::{self, BackupArg, Past};
 
 /// Read consistency level.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
@@ -131,6 +133,9 @@ pub struct GetArgs {
     /// Receive the keys in chunks, for ranges that exceed the response limit; needs Quorate or etcd 3.7
     #[arg(long)]
     stream: bool,
+
+    #[command(flatten)]
+    backup: BackupArg,
 }
 
 impl GetArgs {
@@ -140,6 +145,9 @@ impl GetArgs {
         let (key, range_end) = range.resolve("get")?;
         if self.keys_only && self.count_only {
             return Err(CliError::usage("`--keys-only` and `--count-only` cannot be set at the same time, choose one"));
+        }
+        if self.backup.from_backup {
+            return Err(CliError::usage("a read in a transaction cannot use --from-backup"));
         }
         let target = match self.sort_by {
             SortBy::Unset | SortBy::Key => SortTarget::Key,
@@ -173,13 +181,13 @@ impl GetArgs {
         })
     }
 
-    /// Replaces each time with its revision. A lower bound begins with the first write after that revision.
-    async fn resolve_times(&mut self, context: &Context) -> Result<(), CliError> {
-        let upper = [&mut self.rev, &mut self.max_mod_rev, &mut self.max_create_rev].map(|moment| (moment, 0));
+    /// Replaces each time in a filter with its revision. A lower bound begins with the first write after that revision.
+    async fn resolve_filters(&mut self, context: &Context) -> Result<(), CliError> {
+        let upper = [&mut self.max_mod_rev, &mut self.max_create_rev].map(|moment| (moment, 0));
         let lower = [&mut self.min_mod_rev, &mut self.min_create_rev].map(|moment| (moment, 1));
         for (moment, offset) in upper.into_iter().chain(lower) {
             if let Moment::Time(_) = moment {
-                *moment = Moment::Revision(moment.resolve(&context.client().await?).await? + offset);
+                *moment = Moment::Revision(past::revision(&context.client().await?, *moment).await? + offset);
             }
         }
         Ok(())
@@ -187,7 +195,9 @@ impl GetArgs {
 
     /// Reads the keys.
     pub async fn run(mut self, context: &Context) -> Result<(), CliError> {
-        self.resolve_times(context).await?;
+        self.resolve_filters(context).await?;
+        let moment = std::mem::take(&mut self.rev);
+        let backup = std::mem::take(&mut self.backup);
         let request = self.request()?;
         let printer = Printer { values_only: self.print_value_only, ..context.printer() };
         if self.count_only && printer.format != Format::Fields {
@@ -196,12 +206,15 @@ impl GetArgs {
         if self.print_value_only && printer.format != Format::Simple {
             return Err(CliError::usage("print-value-only is only for `--write-out=simple`"));
         }
-        if self.raw {
-            return print_raw(request, context).await;
+        if self.raw && (context.has_flag("write-out") || context.has_flag("hex")) {
+            return Err(CliError::usage("--raw cannot be combined with --write-out or --hex"));
         }
         if self.decode {
             decoded::check_options(printer.format, printer.hex)?;
         }
+        let client = context.client().await?;
+        let past = Past::open(&client, moment, backup).await?;
+        let request = RangeRequest { revision: past.revision.max(0), ..request };
         let print = |response: &RangeResponse| {
             if self.decode && !self.keys_only {
                 let mut documents = decoded::documents(&response.kvs, printer.values_only);
@@ -209,30 +222,31 @@ impl GetArgs {
             }
             printer.print(Reply::Get(response))
         };
-        if self.stream {
-            return print_stream(request, print, context).await;
+        if self.stream && !past.is_archived {
+            return print_stream(request, print, &client, context).await;
         }
-        print(&context.client().await?.kv().range(request).await?)
+        let key = request.key.clone();
+        match past.range(request).await {
+            Ok(response) if self.raw => print_raw(&key, &response),
+            Ok(response) => print(&response),
+            Err(error) => Err(past.failure(error).await),
+        }
     }
 }
 
-async fn print_raw(request: RangeRequest, context: &Context) -> Result<(), CliError> {
-    if context.has_flag("write-out") || context.has_flag("hex") {
-        return Err(CliError::usage("--raw cannot be combined with --write-out or --hex"));
-    }
-    let key = quote(&request.key);
-    let response = context.client().await?.kv().range(request).await?;
-    let found = response.kvs.first().ok_or_else(|| CliError::failed(format!("the key {key} does not exist")))?;
-    write(&found.value, std::io::stdout().lock())
+fn print_raw(key: &[u8], response: &RangeResponse) -> Result<(), CliError> {
+    let missing = || CliError::failed(format!("the key {} does not exist", quote(key)));
+    write(&response.kvs.first().ok_or_else(missing)?.value, std::io::stdout().lock())
 }
 
 /// Prints the simple format chunk by chunk. The other formats begin with the header, which arrives last.
 async fn print_stream(
     request: RangeRequest,
     print: impl Fn(&RangeResponse) -> Result<(), CliError>,
+    client: &Client,
     context: &Context,
 ) -> Result<(), CliError> {
-    let mut chunks = context.client().await?.kv().range_stream(request).await?;
+    let mut chunks = client.kv().range_stream(request).await?;
     let mut kvs = Vec::new();
     loop {
         let message = tokio::time::timeout(context.options.command_timeout, chunks.message()).await;

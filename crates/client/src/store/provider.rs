@@ -24,9 +24,6 @@ use crate::{DeleteResponse, Error, GetResponse, GrantedLease, KeyValue, PutRespo
 
 pub type Outcome<'a, T> = BoxFuture<'a, Result<T, Error>>;
 
-/// The lease that `migrate` holds on its target while it copies. The upper bytes spell `migrate`.
-pub const MIGRATION_LEASE: i64 = 0x6d69_6772_6174_6500;
-
 pub trait Provider: Debug + Send + Sync + 'static {
     /// The response is of the request's kind.
     fn execute(&self, request: Request) -> Outcome<'_, Response>;

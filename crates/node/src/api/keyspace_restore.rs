@@ -4,7 +4,7 @@ use crate::api::Node;
 use crate::fleet::{KeyspaceError, Relay};
 use quorate_core::auth::PasswordHash;
 use quorate_proto::fleet_v1::UploadBegin;
-use quorate_proto::quorate_v1::{KeyspaceSettings, KeyspaceStatus};
+use quorate_proto::quorate_v1::{KeyspaceDeleteRequest, KeyspaceSettings, KeyspaceStatus};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 const READ_BYTES: usize = 256 << 10;
@@ -23,6 +23,14 @@ pub struct KeyspaceRestore {
     pub skip_hash_check: bool,
 }
 
+/// The keyspace that a migration's restore takes the place of, and the revision at which it must still be.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub struct Replaced {
+    pub cluster_id: u64,
+    pub revision: i64,
+}
+
 /// The result of [`Node::restore_keyspace`].
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
@@ -38,6 +46,7 @@ pub struct KeyspaceUpload {
     node: Node,
     name: String,
     root_password: Option<PasswordHash>,
+    replaced: Option<Replaced>,
     relay: Relay,
 }
 
@@ -81,6 +90,30 @@ impl Node {
         name: &str,
         restore: KeyspaceRestore,
     ) -> Result<KeyspaceUpload, KeyspaceError> {
+        self.begin_upload(name, restore, false).await
+    }
+
+    /// Like [`Node::begin_keyspace_restore`], for `quorate migrate`: the keyspace starts with its leases on hold.
+    #[doc(hidden)]
+    pub async fn begin_migration(
+        &self,
+        name: &str,
+        mut restore: KeyspaceRestore,
+        replaced: Option<Replaced>,
+    ) -> Result<KeyspaceUpload, KeyspaceError> {
+        if let Some(replaced) = replaced {
+            self.check_manager()?;
+            restore.settings = self.settings_of_replaced(name, replaced).await?;
+        }
+        Ok(KeyspaceUpload { replaced, ..self.begin_upload(name, restore, true).await? })
+    }
+
+    async fn begin_upload(
+        &self,
+        name: &str,
+        restore: KeyspaceRestore,
+        is_migration: bool,
+    ) -> Result<KeyspaceUpload, KeyspaceError> {
         self.check_manager()?;
         let KeyspaceRestore { settings, root_password, revision_bump, skip_hash_check } = restore;
         let request = UploadBegin {
@@ -88,11 +121,33 @@ impl Node {
             settings: Some(settings),
             revision_bump,
             skip_hash_check,
+            is_migration,
             ..Default::default()
         };
         let relay = Relay::begin(self.running().fleet.clone(), request).await?;
-        Ok(KeyspaceUpload { node: self.clone(), name: name.to_owned(), root_password, relay })
+        Ok(KeyspaceUpload { node: self.clone(), name: name.to_owned(), root_password, replaced: None, relay })
     }
+
+    /// Fails if the keyspace has changed, or may not be deleted.
+    async fn settings_of_replaced(&self, name: &str, replaced: Replaced) -> Result<KeyspaceSettings, KeyspaceError> {
+        let status = self.status_of(name).await?;
+        if status.cluster_id != replaced.cluster_id || status.revision != replaced.revision {
+            return Err(KeyspaceError::Invalid(format!(
+                "another client has written to keyspace {name:?}, so it stays"
+            )));
+        }
+        let catalog = self.fleet().catalog()?;
+        let record = catalog.find(name).ok_or_else(|| KeyspaceError::NotFound(name.to_owned()))?;
+        self.fleet().deletions.check_deletable(record, &deletion(name, replaced))?;
+        Ok(record.settings.clone().unwrap_or_default())
+    }
+}
+
+fn deletion(name: &str, replaced: Replaced) -> KeyspaceDeleteRequest {
+    let mut request = KeyspaceDeleteRequest::default();
+    request.name = name.to_owned();
+    request.cluster_id = replaced.cluster_id;
+    request
 }
 
 impl KeyspaceUpload {
@@ -109,7 +164,12 @@ impl KeyspaceUpload {
     /// # Errors
     /// As [`KeyspaceUpload::write`] and [`Node::create_keyspace`]; [`KeyspaceError::Invalid`] if the file is corrupt or
     /// truncated; [`KeyspaceError::RestoreStalled`].
-    pub async fn finish(self) -> Result<RestoredKeyspace, KeyspaceError> {
+    pub async fn finish(mut self) -> Result<RestoredKeyspace, KeyspaceError> {
+        if let Some(replaced) = self.replaced {
+            self.relay.build().await?;
+            self.node.settings_of_replaced(&self.name, replaced).await?;
+            Box::pin(self.node.delete_keyspace_with(deletion(&self.name, replaced))).await?;
+        }
         let hash = self.root_password.map(|hash| hash.expose().to_owned().into()).unwrap_or_default();
         let has_backup_auth = self.relay.finish(hash).await?;
         Ok(RestoredKeyspace { status: self.node.status_of(&self.name).await?, has_backup_auth })

@@ -31,7 +31,7 @@ pub mod wire;
 
 pub use builder::NodeBuilder;
 pub use keyspace::Keyspace;
-pub use keyspace_restore::{KeyspaceRestore, KeyspaceUpload, RestoredKeyspace};
+pub use keyspace_restore::{KeyspaceRestore, KeyspaceUpload, Replaced, RestoredKeyspace};
 pub use leases::LeaseRenewer;
 pub use local::{LocalKeyspace, RangeReader};
 pub use membership::Downgrade;

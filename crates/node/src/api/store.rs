@@ -196,7 +196,7 @@ impl Provider for Embedded {
     fn revision_at(&self, time_millis: u64) -> Outcome<'_, i64> {
         self.call(false, async move {
             Ok(match self.keyspace.local() {
-                Some(local) => local.revision_at(time_millis).await?.body.get(),
+                Some(local) => local.revision_at(time_millis).await?.revision,
                 None => self.keyspace.forward(Kind::RevisionAt(time_millis), Effect::Idempotent).await?.body.revision,
             })
         })

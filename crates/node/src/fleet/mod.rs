@@ -41,7 +41,7 @@ pub(crate) use monitor::Monitor;
 pub(crate) use pulses::send_pulses;
 pub(crate) use relay::{Relay, undelete_in_place};
 pub use restore::ClusterReplay;
-pub(crate) use restore::Replayed;
+pub(crate) use restore::{Period, Replayed};
 pub(crate) use settings::is_in_cluster_backup;
 pub use settings::{DEFAULT_KEYSPACE, check_name as check_keyspace_name};
 pub(crate) use status::{describe_replica, drain_progress, redact};

@@ -90,7 +90,10 @@ async fn admit(fleet: &Fleet, request: &UploadBegin) -> Result<Admitted, Keyspac
     let survey = fleet.surveyor.survey_members().await?;
     fleet.keyspaces.check_members_allow(&request.settings.clone().unwrap_or_default()).await?;
     let record = new_record(request.name.clone(), request.settings.clone(), &survey)?;
-    check_available(&record.name, &catalog, &survey)?;
+    // A migration may free the name once its upload is complete.
+    if !request.is_migration || catalog.find(&record.name).is_none() {
+        check_available(&record.name, &catalog, &survey)?;
+    }
     let founders = placement::founders(&record, &catalog, &survey, &Loads::of(&catalog, &survey));
     request.undeletes.map_or(Ok(()), |id| check_undeletable(&catalog, id))?;
     // An undelete does not wait for a member that the keyspace could have served without.
@@ -176,16 +179,23 @@ impl Relay {
         self.send(Step::Data(data)).await.map(drop)
     }
 
+    /// Ends the file, and waits until the engine is built. Returns whether the backup has authentication on.
+    pub async fn build(&mut self) -> Result<bool, KeyspaceError> {
+        if !self.buffer.is_empty() {
+            self.flush().await?;
+        }
+        loop {
+            match self.send(Step::Build(pb::Empty {})).await? {
+                UploadState { is_built: true, has_auth } => return Ok(has_auth),
+                UploadState { is_built: false, .. } => tokio::time::sleep(POLL_INTERVAL).await,
+            }
+        }
+    }
+
     /// Creates the keyspace, and waits until it serves. Returns whether the backup has authentication on, in which case
     /// the password is not used.
     pub async fn finish(mut self, root_password_hash: Bytes) -> Result<bool, KeyspaceError> {
-        self.flush().await?;
-        let has_auth = loop {
-            match self.send(Step::Build(pb::Empty {})).await? {
-                UploadState { is_built: true, has_auth } => break has_auth,
-                UploadState { is_built: false, .. } => tokio::time::sleep(POLL_INTERVAL).await,
-            }
-        };
+        let has_auth = self.build().await?;
         let Target { fleet, upload_id, member, .. } = &*self.target;
         let create = Create {
             name: self.request.name.clone(),

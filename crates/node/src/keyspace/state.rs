@@ -11,6 +11,7 @@ use crate::common::error::{Error, FatalError};
 use crate::common::fair_share::{Share, cost_bytes};
 use crate::common::ids::KeyspaceId;
 use crate::common::metrics::Histogram;
+use crate::common::migration;
 use crate::common::supervisor::Supervisor;
 use crate::env::{Env, in_real_time};
 use crate::keyspace::lease_clock::LeaseClock;
@@ -54,6 +55,8 @@ pub(crate) struct GroupState {
     pub(super) leases_changed: Notify,
     /// Set while clients cannot reach a restored keyspace to renew its leases.
     pub(crate) are_leases_paused: AtomicBool,
+    /// Whether a client other than `migrate` has written since the [hold](migration::HOLD) was granted, or since the start.
+    pub(super) has_client_write: AtomicBool,
     /// Set before the store loses its keys and leases, and cleared once it has them again.
     is_catalog_only: AtomicBool,
     /// Advances with every applied entry.
@@ -164,6 +167,7 @@ impl GroupState {
             leases: Mutex::new(LeaseClock::new(LEASE_RETRY)),
             lease_time: Mutex::new(lease_time),
             are_leases_paused: AtomicBool::new(false),
+            has_client_write: AtomicBool::new(false),
             is_catalog_only: AtomicBool::new(false),
             leases_changed: Notify::new(),
             applied: watch::Sender::new(applied),
@@ -514,9 +518,15 @@ impl ApplyHooks for GroupState {
 
     fn on_command(&self, command: &Command, succeeded: bool, took: Duration) {
         self.metrics.applies.observe(command, succeeded, took);
+        if succeeded && matches!(command, Command::LeaseGrant { id, .. } if *id == migration::HOLD.id) {
+            self.has_client_write.store(false, Ordering::Relaxed);
+        }
     }
 
     fn on_txn(&self, txn: &Txn, has_written: bool) {
+        if has_written && !migration::is_copy(txn) && !self.has_client_write.swap(true, Ordering::Relaxed) {
+            self.leases_changed.notify_one();
+        }
         self.contention.record(txn, has_written);
     }
 

@@ -10,7 +10,7 @@ use super::reply::{AppliedReply, ReplyBuilder};
 use super::standing::writes;
 use super::types::{CommittedLeaderId, Entry, LogId, Membership, RaftLogId, SnapshotMeta, StoredMembership, Types};
 use crate::common::error::Error;
-use crate::common::{DISK_FULL_BACKOFF, MIGRATION_LEASE};
+use crate::common::{DISK_FULL_BACKOFF, migration};
 use crate::env::blocking;
 use crate::timeline::history;
 use futures::{Stream, TryStreamExt};
@@ -264,10 +264,7 @@ impl<H: ApplyHooks> StateMachine<H> {
                 if succeeded && let Command::Txn(txn) = command {
                     self.hooks.on_txn(txn, !committed.is_empty());
                 }
-                if succeeded
-                    && let Command::LeaseGrant { id, .. } | Command::LeaseRevoke { id } = command
-                    && *id == MIGRATION_LEASE
-                {
+                if succeeded && migration::takes_or_releases_lock(command) {
                     writer.forget_times();
                 }
                 if !committed.is_empty() {

@@ -6,7 +6,7 @@ use super::replay::{BaseInstall, Replay};
 use crate::common::error::Error;
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use quorate_core::{GroupId, Revision, Term};
+use quorate_core::{ClusterId, GroupId, Revision, Term};
 use std::collections::BTreeMap;
 
 pub(crate) const NO_BACKUP: &str = "the keyspace has no continuous backup";
@@ -28,13 +28,23 @@ pub trait ArchiveReader: Send + Sync {
     /// The log of one of this cluster's keyspaces, up to `moment`.
     fn log_until<'a>(
         &'a self,
-        id: GroupId,
-        name: &'a str,
+        keyspace: &'a Incarnation,
         moment: Moment,
     ) -> BoxFuture<'a, Result<Box<dyn ArchivedLog>, PointError>>;
 
     /// Sets aside a timeline that has been restored, and its predecessors.
     fn retire<'a>(&'a self, timeline: &'a str) -> BoxFuture<'a, Result<(), String>>;
+}
+
+/// A keyspace between its creation or undelete and its deletion.
+#[derive(Clone, Debug)]
+pub struct Incarnation {
+    /// Its ID in the catalog.
+    pub id: GroupId,
+    /// Its last name.
+    pub name: String,
+    /// The ID in the headers of its responses.
+    pub cluster_id: ClusterId,
 }
 
 /// A point in a keyspace's history.
@@ -44,6 +54,9 @@ pub enum Moment {
     Revision(Revision),
     /// Since the Unix epoch.
     TimeMillis(u64),
+    /// The newest write that the archive has at or before this revision. The log includes that write, and does not begin
+    /// with its result.
+    WriteUntil(Revision),
 }
 
 /// Why an archive cannot provide a [`Moment`].

@@ -14,6 +14,7 @@ pub(crate) mod etcd;
 mod etcd_wal;
 pub(crate) mod file;
 mod hashed;
+mod kept_history;
 pub(crate) mod live_keys;
 mod reader;
 pub(crate) mod replay;

@@ -4,9 +4,11 @@
 //! the store stays at the log position and the membership with which the new cluster starts.
 
 use super::SnapshotReader;
+use super::kept_history::KeptHistory;
 use super::restore::{self, NewStore, Original, RestorePurpose, Restored};
 use crate::common::config::Config;
 use crate::common::error::Error;
+use crate::common::migration;
 use crate::data_dir::identity::{self, configured_members, local_member};
 use crate::env::Env;
 use crate::snapshot::error::SnapshotError;
@@ -14,7 +16,7 @@ use bytes::Bytes;
 use quorate_core::codec::decode_entry;
 use quorate_core::{ClusterId, Command, Delta, MemberId, Record, Request, Revision, SystemChange, View};
 use quorate_crypto::Keyring;
-use quorate_storage::{CatalogRows, Exporter, Installer, NewCluster, Progress, SnapshotMeta, Store};
+use quorate_storage::{CatalogRows, Exporter, Installer, NewCluster, Progress, ReadView, SnapshotMeta, Store};
 use sha2::{Digest, Sha256};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -32,6 +34,8 @@ pub struct BaseInstall {
     installer: Installer,
     meta: SnapshotMeta,
     cluster: NewCluster,
+    /// See [`Self::keeping_history`].
+    history_bytes_max: Option<u64>,
 }
 
 /// A store that is being rolled forward. All methods block on disk I/O.
@@ -44,6 +48,7 @@ pub struct Replay {
     members_id: ClusterId,
     member: MemberId,
     original: Original,
+    history: Option<KeptHistory>,
 }
 
 impl BaseInstall {
@@ -62,11 +67,17 @@ impl BaseInstall {
         let target = restore::create_store(&config, env.as_ref(), keyring)?;
         let installer = target.store.begin_install()?;
         Ok(Self {
-            replay: Replay { config, env, target, members_id, member, original: Original::default() },
+            replay: Replay { config, env, target, members_id, member, original: Original::default(), history: None },
             installer,
             meta,
             cluster,
+            history_bytes_max: None,
         })
+    }
+
+    /// Makes the replay keep its revisions and their times, for up to about this much of the log.
+    pub(crate) fn keeping_history(self, bytes_max: u64) -> Self {
+        Self { history_bytes_max: Some(bytes_max), ..self }
     }
 
     /// Discards the records so far, and starts with the header of another base.
@@ -74,10 +85,10 @@ impl BaseInstall {
     /// # Errors
     /// [`Error::Fatal`]: the header is invalid, or the disk fails.
     pub fn restart(self, header: &[u8]) -> Result<Self, Error> {
-        let Self { replay, installer, cluster, .. } = self;
+        let Self { replay, installer, cluster, history_bytes_max, .. } = self;
         drop(installer);
         let installer = replay.target.store.begin_install()?;
-        Ok(Self { replay, installer, meta: SnapshotMeta::decode(header)?, cluster })
+        Ok(Self { replay, installer, meta: SnapshotMeta::decode(header)?, cluster, history_bytes_max })
     }
 
     /// Adds the next record of the base.
@@ -94,7 +105,8 @@ impl BaseInstall {
     /// [`Error::Fatal`]: records are missing, or the disk fails.
     pub fn finish(self) -> Result<Replay, Error> {
         self.installer.finish_as_new(&self.meta, self.cluster)?;
-        Ok(Replay { original: Original::new(self.meta.membership), ..self.replay })
+        let history = self.history_bytes_max.map(|bytes_max| KeptHistory::new(&self.replay.target.store, bytes_max));
+        Ok(Replay { original: Original::new(self.meta.membership), history, ..self.replay })
     }
 }
 
@@ -113,10 +125,12 @@ impl Replay {
         if commands.is_empty() {
             return Ok(true);
         }
+        let entry_bytes = commands.len();
         let entry = decode_entry(commands).map_err(|error| SnapshotError::UndecodableEntry { error })?;
         let mut writer = self.target.store.writer();
         let applied = writer.applied();
         let compacted = writer.compacted();
+        let revision_before = writer.revision();
         let mut is_complete = true;
         for request @ Request { caller, command } in entry.batches.iter().flat_map(|batch| &batch.requests) {
             if writer.answer_from_receipts(request, entry.time_ms, applied).is_some() {
@@ -131,6 +145,9 @@ impl Replay {
             if let Command::MemberForget { member } = command {
                 self.original.removed.insert(*member);
             }
+            if !delta.system.is_empty() && migration::takes_or_releases_lock(command) {
+                writer.forget_times();
+            }
             // These describe the old cluster's members.
             delta
                 .system
@@ -140,14 +157,23 @@ impl Replay {
                 writer.add_receipt(request, entry.time_ms, applied);
             }
         }
+        if self.history.is_some() {
+            writer.record_time(revision_before, entry.time_ms);
+        }
         writer.publish();
         drop(writer);
+        if let Some(history) = &mut self.history {
+            history.release_if_due(&self.target.store, entry_bytes);
+        }
         let is_compacting = self.target.store.compacted() > compacted;
         if is_compacting || self.target.store.write_buffer_bytes() >= WRITE_BACK_BYTES {
             self.write_back()?;
         }
         // Compact as the old cluster did, so that the replay needs no more memory and disk than it.
         while is_compacting && self.target.store.compaction_step(COMPACTION_STEP_RECORDS)? == Progress::Working {}
+        if let Some(history) = &mut self.history {
+            history.pin(&self.target.store);
+        }
         Ok(is_complete)
     }
 
@@ -229,8 +255,14 @@ impl Replay {
             members_id: self.members_id,
             member: self.member,
             original: Original::default(),
+            history: None,
         };
-        Ok(BaseInstall { replay, installer, meta, cluster })
+        Ok(BaseInstall { replay, installer, meta, cluster, history_bytes_max: None })
+    }
+
+    /// What the replay has [kept](BaseInstall::keeping_history), as [`KeptHistory::finish`] returns it.
+    pub(crate) fn take_history(&mut self) -> Option<(ReadView, Revision)> {
+        self.history.take()?.finish()
     }
 
     pub(crate) fn into_store(self) -> Result<Arc<Store>, Error> {

@@ -303,6 +303,7 @@ fn generated_own() -> BTreeMap<String, RoundTrip> {
             ListRequest ListResponse ListEntry HistoryRequest HistoryResponse DiffRequest DiffResponse KeyChange
             UsageRequest UsageResponse PrefixUsage PutWithTtlRequest PutWithTtlResponse
             RevisionAtRequest RevisionAtResponse ReplayProgress
+            ChangesRequest ChangesResponse RevisionChanges ArchiveReadRequest ArchiveReadResponse
             ClusterOverviewRequest ClusterOverviewResponse MemberOverview ActiveAlarm HealthFinding
             TopRequest TopResponse LoadSource
             KeyspaceSettings ZoneList KeyspaceCreateRequest KeyspaceCreateResponse KeyspaceUpdateRequest

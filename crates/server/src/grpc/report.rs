@@ -72,6 +72,8 @@ fn report(shared: &SharedState, node: &Node) -> pb::MemberReportResponse {
     report.fsync_latency_micros = u64::try_from(fsync_latency.as_micros()).unwrap_or(u64::MAX);
     report.history_id = node.history_id();
     report.version = crate::version::BUILD.to_owned();
+    report.max_request_bytes = node.config().request_bytes_max as u64;
+    report.min_lease_ttl_seconds = node.config().lease_ttl_seconds_min();
     report.is_encrypted = node.is_encrypted();
     report.is_default_keyspace = node.keyspace_name() == DEFAULT_KEYSPACE;
     if report.is_default_keyspace {

@@ -31,8 +31,8 @@ impl RequestKeys {
         use Method::*;
         match method {
             Range | RangeStream | DeleteRange => Self::of_range(request),
-            Put | PutWithTtl | List | History | Diff | ArchiveDiff | Usage | Lock | Unlock | Campaign | Leader
-            | Observe => Self::new(field(request, KEY), &[]),
+            Put | PutWithTtl | List | History | Diff | ArchiveDiff | Usage | Changes | Lock | Unlock | Campaign
+            | Leader | Observe => Self::new(field(request, KEY), &[]),
             Watch => Self::of_range(field(request, WATCH_CREATE)),
             Txn => Self::of_txn(request),
             _ => Self::default(),

@@ -34,7 +34,7 @@ impl Method {
             // Reflection describes only the public API.
             Self::Reflection | Self::ReflectionAlpha => Rule::Open,
             Self::Range | Self::RangeStream | Self::Put | Self::DeleteRange | Self::Txn => Rule::Keys,
-            Self::List | Self::History | Self::Diff | Self::Usage | Self::PutWithTtl => Rule::Keys,
+            Self::List | Self::History | Self::Diff | Self::Usage | Self::Changes | Self::PutWithTtl => Rule::Keys,
             // Lease requests are checked against the attached keys, since revoking a lease deletes them.
             Self::LeaseRevoke | Self::LeaseTimeToLive | Self::LeaseKeepAlive | Self::LeaseLeases => Rule::Keys,
             // Their internal KV requests run with the caller's permissions.
@@ -48,7 +48,7 @@ impl Method {
             Self::UserGet | Self::RoleGet => Rule::Own,
             Self::Compact | Self::Defragment | Self::Hash | Self::HashKv | Self::Snapshot => Rule::Root,
             Self::MemberAdd | Self::MemberRemove | Self::MemberUpdate | Self::MemberPromote => Rule::Root,
-            Self::MoveLeader | Self::Downgrade | Self::Top | Self::ArchiveDiff => Rule::Root,
+            Self::MoveLeader | Self::Downgrade | Self::Top | Self::ArchiveDiff | Self::ArchiveRead => Rule::Root,
             Self::KeyspaceCreate | Self::KeyspaceUpdate | Self::KeyspaceDelete => Rule::Root,
             Self::KeyspaceRestore | Self::KeyspaceList | Self::MemberDrain => Rule::Root,
             Self::KeyspaceRecover | Self::ScaleDown => Rule::Root,

@@ -53,6 +53,7 @@ const FILES: &[(&str, &str)] = files![
     "views/leases.js",
     "views/load.js",
     "views/login.js",
+    "views/past.js",
     "views/revert.js",
     "views/search.js",
     "views/trash.js",

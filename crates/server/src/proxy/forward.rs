@@ -207,6 +207,7 @@ fn linearizable(method: Method, request: Bytes) -> Result<Bytes, Status> {
         Method::List => read!(quorate_v1::ListRequest),
         Method::History => read!(quorate_v1::HistoryRequest),
         Method::Diff | Method::ArchiveDiff => read!(quorate_v1::DiffRequest),
+        Method::Changes => read!(quorate_v1::ChangesRequest),
         Method::Usage => read!(quorate_v1::UsageRequest),
         Method::Txn => {}
         _ => return Ok(request),

@@ -70,6 +70,8 @@ impl Namespace {
             List => [rewrite::<qpb::ListRequest>, rewrite::<qpb::ListResponse>],
             History => [rewrite::<qpb::HistoryRequest>, rewrite::<qpb::HistoryResponse>],
             Diff | ArchiveDiff => [rewrite::<qpb::DiffRequest>, rewrite::<qpb::DiffResponse>],
+            Changes => [rewrite::<qpb::ChangesRequest>, rewrite::<qpb::ChangesResponse>],
+            ArchiveRead => [rewrite::<qpb::ArchiveReadRequest>, rewrite::<qpb::ArchiveReadResponse>],
             Usage => [rewrite::<qpb::UsageRequest>, rewrite::<qpb::UsageResponse>],
             PutWithTtl => [rewrite::<qpb::PutWithTtlRequest>, rewrite::<qpb::PutWithTtlResponse>],
             Top => [keep, rewrite::<qpb::TopResponse>],
@@ -179,6 +181,17 @@ macro_rules! has_keys {
     )*};
 }
 
+/// The request and the response of ArchiveRead have the same fields.
+macro_rules! translate_reads {
+    ($message:ident, $namespace:ident) => {{
+        $message.range.iter_mut().for_each(|range| range.translate($namespace));
+        $message.list.iter_mut().for_each(|list| list.translate($namespace));
+        $message.usage.iter_mut().for_each(|usage| usage.translate($namespace));
+        $message.diff.iter_mut().for_each(|diff| diff.translate($namespace));
+        $message.changes.iter_mut().for_each(|changes| changes.translate($namespace));
+    }};
+}
+
 has_keys! { namespace;
     range: RangeRequest => namespace.add_to_range(&mut range.key, &mut range.range_end),
     range: RangeResponse => namespace.strip_all(&mut range.kvs),
@@ -204,6 +217,18 @@ has_keys! { namespace;
     usage: qpb::UsageResponse => {
         namespace.strip_page(usage.prefixes.iter_mut().map(|it| &mut it.prefix), &mut usage.next)
     },
+    changes: qpb::ChangesRequest => if changes.is_prefix {
+        namespace.add(&mut changes.key);
+    } else {
+        namespace.add_to_key(&mut changes.key);
+    },
+    changes: qpb::ChangesResponse => for change in &mut changes.changes {
+        namespace.strip(&mut change.first_key);
+        namespace.strip(&mut change.last_key);
+        namespace.strip_all(&mut change.kv);
+    },
+    read: qpb::ArchiveReadRequest => translate_reads!(read, namespace),
+    read: qpb::ArchiveReadResponse => translate_reads!(read, namespace),
     put: qpb::PutWithTtlRequest => namespace.add_to_key(&mut put.key),
     put: qpb::PutWithTtlResponse => namespace.strip_all(&mut put.prev_kv),
     lease: LeaseTimeToLiveResponse => lease.keys.retain_mut(|key| namespace.strip(key)),

@@ -127,6 +127,8 @@ methods! {
     PutWithTtl Unary "/quorate.v1.Browse/PutWithTtl";
     RevisionAt Unary "/quorate.v1.Past/RevisionAt";
     ArchiveDiff Unary "/quorate.v1.Past/ArchiveDiff";
+    Changes Unary "/quorate.v1.ChangeLog/Changes";
+    ArchiveRead Unary "/quorate.v1.ChangeLog/ArchiveRead";
     KeyspaceCreate Unary "/quorate.v1.Keyspaces/KeyspaceCreate";
     KeyspaceRestore Bidi "/quorate.v1.Keyspaces/KeyspaceRestore";
     KeyspaceUpdate Unary "/quorate.v1.Keyspaces/KeyspaceUpdate";
@@ -247,10 +249,17 @@ impl Method {
         )
     }
 
+    /// Whether this is one of etcd's methods, and its responses begin with their header.
+    pub fn begins_with_header(self) -> bool {
+        let path = self.path();
+        (path.starts_with("/etcdserverpb.") || path.starts_with("/v3")) && self != Self::RangeStream
+    }
+
     /// Whether the method needs the keyspace's keys or leases.
     pub fn needs_data(self) -> bool {
         matches!(self.names().0, "etcdserverpb.KV" | "etcdserverpb.Watch" | "etcdserverpb.Lease" | "quorate.v1.Browse")
-            || matches!(self, Self::Hash | Self::HashKv | Self::Snapshot | Self::RevisionAt | Self::ArchiveDiff)
+            || matches!(self.names().0, "quorate.v1.Past" | "quorate.v1.ChangeLog")
+            || matches!(self, Self::Hash | Self::HashKv | Self::Snapshot)
             || self.is_concurrency_api()
     }
 
@@ -270,7 +279,7 @@ impl Method {
 
     /// Whether the response waits for other clients or a replay, so that high latency does not indicate a slow server.
     pub const fn is_expected_to_wait(self) -> bool {
-        matches!(self, Self::Lock | Self::Campaign | Self::ArchiveDiff)
+        matches!(self, Self::Lock | Self::Campaign | Self::ArchiveDiff | Self::ArchiveRead)
     }
 }
 

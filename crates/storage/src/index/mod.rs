@@ -148,6 +148,29 @@ impl KeyIndex {
         revisions.rev().take(limit).flat_map(|writes| writes.iter().rev()).map(Version::rev).collect()
     }
 
+    /// Visits the writes to `range` in the revisions after `after`, up to `until`: in key order, and for each key the last
+    /// write of each revision, newest first. A break skips the key's older writes. `visit` runs under the lock.
+    pub fn visit_writes(
+        &self,
+        range: &KeyRange,
+        after: Revision,
+        until: Revision,
+        mut visit: impl FnMut(Rev, Kind) -> ControlFlow<()>,
+    ) {
+        let mut visit_key = |entry: Entry<'_>| {
+            let versions = entry.versions();
+            let revisions = history::until(&versions, until).chunk_by(|a, b| a.rev().main == b.rev().main);
+            let mut writes = revisions.rev().filter_map(<[Version]>::last).take_while(|last| last.rev().main > after);
+            let _ = writes.try_for_each(|write| visit(write.rev(), write.kind));
+            None
+        };
+        if let Some(span) = span(range) {
+            self.scan(span, Order::Ascending, None, visit_key, &mut |_, ()| ControlFlow::Continue(()));
+        } else if let Some(entry) = self.tree.read().pages.get(range.start()) {
+            visit_key(entry);
+        }
+    }
+
     /// Counts the keys in `range` that are live at revision `at`.
     pub fn count(&self, range: &KeyRange, at: Revision) -> i64 {
         let (mut live, mut after) = self.count_chunk(range, at);

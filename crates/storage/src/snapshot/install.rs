@@ -314,7 +314,8 @@ impl Installer {
         self.writer.wait()?;
         let engine = self.store.engine.clone();
         let index = std::mem::take(&mut self.index);
-        let generation = Generation::new(engine, self.keys, index, after.tables.clone(), &state, self.store.config);
+        let cache = self.store.generation().cache.shared();
+        let generation = Generation::new(engine, self.keys, index, after.tables.clone(), &state, cache);
         *generation.dictionaries.write() = std::mem::take(&mut self.dictionaries);
         *generation.times.lock() = after.times.clone();
         generation.rebuild_attachments();

@@ -129,6 +129,12 @@ impl SnapshotMeta {
         self.tables.versions = ClusterVersions::default();
     }
 
+    /// Adds a lease, or replaces the one with its ID.
+    #[doc(hidden)]
+    pub fn set_lease(&mut self, lease: Lease) {
+        self.tables.apply(&SystemChange::LeaseSet(lease));
+    }
+
     /// The catalog of keyspaces.
     pub fn catalog(&self) -> Arc<crate::CatalogRows> {
         self.tables.catalog.clone()

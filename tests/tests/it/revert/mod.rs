@@ -1,5 +1,6 @@
 //! `quorate revert`, and reading at a time.
 
+mod changes;
 mod command;
 mod embedded;
 mod namespace;

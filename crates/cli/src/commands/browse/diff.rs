@@ -48,13 +48,16 @@ impl DiffArgs {
         let listing = Listing::new(context, "changes", ["change", "key", "before", "after"])?.keys_only(self.keys_only);
         let listing = listing.decode(self.decode)?;
         let client = context.client().await?;
-        let from = self.from_rev.resolve(&client).await?;
-        let to = self.to_rev.unwrap_or_default().resolve(&client).await?;
-        if self.to_rev.is_some() && to < from {
-            return Err(CliError::usage(format!("--from-rev {from} is after --to-rev {to}")));
+        // The later one first, because its replay usually passes the earlier one.
+        let to = self.read.open(&client, self.to_rev.unwrap_or_default()).await?;
+        let from = self.read.open(&client, self.from_rev).await?;
+        if self.to_rev.is_some() && to.revision < from.revision {
+            return Err(CliError::usage(format!("--from-rev {} is after --to-rev {}", from.revision, to.revision)));
         }
-        let read = async |options| client.diff(self.prefix.as_bytes(), from, options).await;
-        self.read.print_pages(listing, self.read.options(to), read).await
+        let options = self.read.options(&to);
+        let options = if from.is_archived || to.is_archived { options.read_backup() } else { options };
+        let read = async |options| client.diff(self.prefix.as_bytes(), from.revision, options).await;
+        self.read.print_pages::<KeyChange, _, _>(&from, listing, options, read).await
     }
 }
 

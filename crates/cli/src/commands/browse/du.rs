@@ -4,8 +4,8 @@ use clap::{Args, ValueEnum};
 use quorate_client::PrefixUsage;
 use serde_json::{Value, json};
 
+use super::LevelArgs;
 use super::listing::{Listing, Row, Style, base64};
-use super::{LevelArgs, failure};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::go_compat::human_bytes;
@@ -49,7 +49,11 @@ impl DuArgs {
         let prefix = self.level.prefix();
         let limit = self.level.read.limit();
         let client = context.client().await?;
-        let page = client.usage(prefix.clone(), self.level.options(&client).await?).await.map_err(failure)?;
+        let past = self.level.read.open(&client, self.level.rev).await?;
+        let page = match client.usage(prefix.clone(), self.level.options(&past)).await {
+            Ok(page) => page,
+            Err(error) => return Err(past.failure(error).await),
+        };
         let mut lines: Vec<Line<'_>> = page.items.iter().map(|usage| Line::of(usage, &prefix)).collect();
         if self.sort_by == SortBy::Keys {
             lines.sort_by_key(|line| std::cmp::Reverse(line.keys));

@@ -1,19 +1,27 @@
-//! `history`: the versions of one key.
+//! `history`: the versions of one key, or the changes under a prefix.
 
 use std::cell::Cell;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
 
 use clap::Args;
-use quorate_client::KeyVersion;
-use serde_json::{Value, json};
+use quorate_client::{Client, KeyValue};
+use quorate_proto::etcdserverpb::RangeRequest;
+use quorate_proto::quorate_v1::{ChangesRequest, RevisionChanges};
+use quorate_proto::unix_time::time_from_seconds;
+use serde_json::json;
 
-use super::ReadArgs;
-use super::listing::{Listing, Row, Style, lease};
+use super::changes::{Horizon, Since, Walk};
+use super::history_rows::{Summary, Version};
+use super::listing::{Listing, Row};
+use super::{Consistency, ReadArgs};
+use crate::connection_flags::connection_flags;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::moment::Moment;
-use crate::output::decoded::indent_under;
+use crate::options::bytes;
+use crate::output::shell_word;
+use crate::past::{self, Past};
 
 /// Arguments of `history`.
 #[derive(Debug, Clone, Args)]
@@ -22,12 +30,24 @@ pub struct HistoryArgs {
     #[arg(value_name = "KEY")]
     key: OsString,
 
-    /// Skip the versions after this revision or time
-    #[arg(long, default_value = "0", hide_default_value = true, value_name = "REVISION|TIME")]
+    /// Print one line for each revision that changed keys which begin with KEY; '' for all keys
+    #[arg(long)]
+    prefix: bool,
+
+    /// Skip the changes before this revision or time; reads the continuous backup if they are compacted
+    #[arg(long, value_name = "REVISION|TIME")]
+    since: Option<Moment>,
+
+    /// Skip the changes after this revision or time
+    #[arg(long, visible_alias = "until", default_value = "0", hide_default_value = true, value_name = "REVISION|TIME")]
     rev: Moment,
 
-    /// Print Kubernetes objects as YAML
+    /// Print only deletions
     #[arg(long)]
+    deletions: bool,
+
+    /// Print Kubernetes objects as YAML
+    #[arg(long, conflicts_with = "prefix")]
     decode: bool,
 
     #[command(flatten)]
@@ -35,62 +55,165 @@ pub struct HistoryArgs {
 }
 
 impl HistoryArgs {
-    /// Prints the versions, newest first.
-    pub async fn run(self, context: &Context) -> Result<(), CliError> {
+    /// Prints the versions or the changes, newest first.
+    pub async fn run(mut self, context: &Context) -> Result<(), CliError> {
+        let is_asked = self.read.backup.from_backup;
+        self.read.backup.from_backup |= self.since.is_some();
+        if self.prefix {
+            let listing = Listing::new(context, "changes", ["revision", "time", "puts", "deletions", "keys"])?;
+            let client = context.client().await?;
+            let until = self.read.open(&client, self.rev).await?;
+            let mut largest: Option<RevisionChanges> = None;
+            let summarize = |change: RevisionChanges| {
+                if change.deletions > largest.as_ref().map_or(0, |largest| largest.deletions) {
+                    largest = Some(change.clone());
+                }
+                Summary(change)
+            };
+            self.print_changes(&client, &until, is_asked, listing, summarize, None).await?;
+            largest.inspect(|change| suggest_revert(context, change));
+            return Ok(());
+        }
         let listing = Listing::new(context, "versions", ["revision", "type", "version", "lease", "value", "time"])?;
         let listing = listing.decode(self.decode)?;
         let client = context.client().await?;
+        let until = self.read.open(&client, self.rev).await?;
+        if !self.read.backup.from_backup && !self.deletions && !until.is_archived {
+            return self.print_versions(&client, &until, listing).await;
+        }
+        let version =
+            |change: RevisionChanges| Version::new(change.revision, change.kv, time_from_seconds(change.time_seconds));
+        let survivor = |kv: KeyValue| Version::new(kv.mod_revision, Some(kv), None);
+        let has_survivor = self.since.is_none() && !self.deletions;
+        self.print_changes(&client, &until, is_asked, listing, version, Some(&survivor as _).filter(|_| has_survivor))
+            .await
+    }
+
+    /// Prints all that the history has of one key. Earlier versions of Quorate serve this too.
+    async fn print_versions(&self, client: &Client, until: &Past, listing: Listing<6>) -> Result<(), CliError> {
+        let is_empty = Cell::new(true);
         let is_truncated = Cell::new(false);
         let read = async |options| {
             let page = client.history(self.key.as_bytes(), options).await?;
-            if let (Some(oldest), None) = (page.items.last(), &page.next) {
-                is_truncated.set(oldest.kv.as_ref().is_none_or(|kv| kv.version > 1));
+            if let Some(oldest) = page.items.last() {
+                is_empty.set(false);
+                is_truncated.set(page.next.is_none() && oldest.kv.as_ref().is_none_or(|kv| kv.version > 1));
             }
             Ok(page)
         };
-        self.read.print_pages(listing, self.read.options(self.rev.resolve(&client).await?), read).await?;
+        self.read.print_pages::<Version, _, _>(until, listing, self.read.options(until), read).await?;
+        if !is_truncated.get() && !is_empty.get() {
+            return Ok(());
+        }
+        let extent = past::extent(client).await.unwrap_or_default();
         if is_truncated.get() {
             eprintln!("Older versions have been compacted.");
+        } else if extent.compact_revision > 0 {
+            let revision = extent.compact_revision;
+            eprintln!("The history has no version of this key, but it has been compacted up to revision {revision}.");
+        }
+        if extent.has_backup && extent.compact_revision > 0 {
+            eprintln!("{BACKUP_HINT}");
         }
         Ok(())
     }
-}
 
-fn time(version: &KeyVersion) -> Option<String> {
-    version.time.map(|time| humantime::format_rfc3339_seconds(time).to_string())
-}
-
-/// The time comes last, so that the other columns are in the same place whether it is known or not.
-impl Row<6> for KeyVersion {
-    fn line(&self, style: Style) -> String {
-        let revision = self.revision;
-        let time = time(self).map(|time| format!("\t{time}")).unwrap_or_default();
-        let Some(kv) = &self.kv else { return format!("{revision}\tDELETE\t{time}").trim_end().to_owned() };
-        match style.object(kv) {
-            Some(object) => {
-                indent_under(format!("{revision}\tPUT\t{}{time}", object.summary()), object.to_yaml().lines())
+    /// `is_asked` is whether the user gave `--from-backup`. `survivor` shows the version that predates the known past.
+    async fn print_changes<T: Row<N>, const N: usize>(
+        &self,
+        client: &Client,
+        until: &Past,
+        is_asked: bool,
+        mut listing: Listing<N>,
+        mut convert: impl FnMut(RevisionChanges) -> T,
+        survivor: Option<&dyn Fn(KeyValue) -> T>,
+    ) -> Result<(), CliError> {
+        let since = Since::of(client, self.since).await?;
+        self.check_period(since, until)?;
+        let mut walk = Walk::new(client, self.request(), since, until, self.read.backup.from_backup);
+        let mut left = self.read.limit();
+        while left > 0 && !walk.is_finished() {
+            let changes = match walk.next_page(left).await {
+                Ok(changes) => changes,
+                Err(error) => return Err(until.failure(error).await),
+            };
+            left -= changes.len();
+            listing.add(&changes.into_iter().map(&mut convert).collect::<Vec<_>>())?;
+        }
+        let revision = walk.revision;
+        let has_more = !walk.is_finished();
+        let has_read_backup = walk.has_read_backup;
+        let horizon = walk.horizon();
+        if let (Some(horizon), Some(survivor), 1..) = (&horizon, survivor, left) {
+            let request = RangeRequest { key: bytes(&self.key), revision: horizon.revision, ..Default::default() };
+            let backup = past::BackupArg { from_backup: has_read_backup };
+            let oldest = Past::open(client, Moment::Revision(horizon.revision), backup).await?.range(request).await?;
+            listing.add(&oldest.kvs.into_iter().map(survivor).collect::<Vec<_>>())?;
+        }
+        let known_after = horizon.as_ref().map(|horizon| horizon.revision);
+        listing.with_fields(format!(r#""known_after_revision":{},"#, json!(known_after))).finish(revision, has_more)?;
+        match horizon {
+            Some(Horizon { refusal: Some(reason), .. }) if is_asked && !has_read_backup => {
+                Err(CliError::failed(format!("cannot read the older changes: {reason}")))
             }
-            None => format!("{revision}\tPUT\t{}{time}", style.text(&kv.value)),
+            Some(horizon) => {
+                note_horizon(client, &horizon, has_read_backup).await;
+                Ok(())
+            }
+            None => Ok(()),
         }
     }
 
-    fn cells(&self, style: Style) -> [String; 6] {
-        let revision = self.revision.to_string();
-        let time = time(self).unwrap_or_default();
-        match &self.kv {
-            Some(kv) => [revision, "PUT".into(), kv.version.to_string(), lease(kv.lease), style.text(&kv.value), time],
-            None => [revision, "DELETE".into(), String::new(), String::new(), String::new(), time],
-        }
-    }
-
-    fn json(&self, style: Style) -> Value {
-        let mut json = match &self.kv {
-            Some(kv) => json!({ "revision": self.revision, "type": "PUT", "kv": style.json(kv) }),
-            None => json!({ "revision": self.revision, "type": "DELETE" }),
+    fn check_period(&self, since: Since, until: &Past) -> Result<(), CliError> {
+        let is_reversed = match (self.since, self.rev, since) {
+            (Some(Moment::Time(start)), Moment::Time(end), _) => start > end,
+            (_, _, Since::After(after)) => until.revision > 0 && after > until.revision,
+            (_, _, Since::Beginning | Since::Seconds(_)) => false,
         };
-        if let Some(time) = time(self) {
-            json["time"] = time.into();
-        }
-        json
+        if is_reversed { Err(CliError::usage("--since is after --until")) } else { Ok(()) }
     }
+
+    fn request(&self) -> ChangesRequest {
+        let mut request = ChangesRequest::default();
+        request.key = bytes(&self.key);
+        request.is_prefix = self.prefix;
+        request.only_deletions = self.deletions;
+        request.serializable = self.read.consistency == Consistency::Serializable;
+        request
+    }
+}
+
+const BACKUP_HINT: &str = "Hint: the keyspace's backup reaches further back. Add --since TIME or --from-backup.";
+
+async fn note_horizon(client: &Client, horizon: &Horizon, has_read_backup: bool) {
+    match &horizon.refusal {
+        Some(reason) => eprintln!("{}: older changes have been compacted, and {reason}.", horizon.describe()),
+        None if has_read_backup => eprintln!("{}.", horizon.describe()),
+        None => {
+            eprintln!("{}: older changes have been compacted.", horizon.describe());
+            if past::extent(client).await.is_ok_and(|extent| extent.has_backup) {
+                eprintln!("{BACKUP_HINT}");
+            }
+        }
+    }
+}
+
+/// Names the command for the revision that deleted the most keys, which is the likeliest mistake.
+fn suggest_revert(context: &Context, change: &RevisionChanges) {
+    let (keys, exact) = if change.first_key == change.last_key {
+        (&change.first_key[..], " --exact")
+    } else {
+        (super::history_rows::common_prefix(change), "")
+    };
+    // No argument can hold a zero byte, and a dash would begin an option.
+    if keys.contains(&0) || keys.starts_with(b"-") {
+        return;
+    }
+    let flags: String = connection_flags(context).iter().flat_map(|flag| [" ", flag]).collect();
+    eprintln!(
+        "To bring back what revision {} deleted: quorate revert {}{exact} --only-missing --to-revision {}{flags}",
+        change.revision,
+        shell_word(OsStr::from_bytes(keys)),
+        change.revision - 1
+    );
 }

@@ -23,7 +23,8 @@ impl LsArgs {
         let level = self.level;
         let client = context.client().await?;
         let read = async |options| client.list(level.prefix(), options).await;
-        level.read.print_pages(listing, level.options(&client).await?, read).await
+        let past = level.read.open(&client, level.rev).await?;
+        level.read.print_pages::<ListEntry, _, _>(&past, listing, level.options(&past), read).await
     }
 }
 

@@ -1,8 +1,10 @@
 //! `ls`, `history`, `diff` and `du`: reads that etcd lacks. Each prints its result as it arrives, from one revision.
 
+mod changes;
 mod diff;
 mod du;
 mod history;
+mod history_rows;
 mod listing;
 mod ls;
 
@@ -21,6 +23,7 @@ use quorate_client::{BrowseOptions, Client, Error, Page};
 use super::get::Consistency;
 use crate::error::CliError;
 use crate::moment::Moment;
+use crate::past::{BackupArg, Past};
 use listing::{Listing, Row};
 
 /// The options that all four commands have.
@@ -33,11 +36,18 @@ struct ReadArgs {
     /// Read consistency: linearizable (l) or serializable (s)
     #[arg(long, default_value = "l")]
     consistency: Consistency,
+
+    #[command(flatten)]
+    backup: BackupArg,
 }
 
 impl ReadArgs {
-    fn options(&self, revision: i64) -> BrowseOptions {
-        let options = BrowseOptions::new().revision(revision);
+    async fn open(&self, client: &Client, moment: Moment) -> Result<Past, CliError> {
+        Past::open(client, moment, self.backup).await
+    }
+
+    fn options(&self, past: &Past) -> BrowseOptions {
+        let options = past.options(BrowseOptions::new());
         if self.consistency == Consistency::Serializable { options.serializable() } else { options }
     }
 
@@ -47,8 +57,9 @@ impl ReadArgs {
     }
 
     /// Reads and prints pages until the last one or the limit.
-    async fn print_pages<T: Row<N>, const N: usize>(
+    async fn print_pages<R: Row<N> + From<T>, T, const N: usize>(
         &self,
+        past: &Past,
         mut listing: Listing<N>,
         mut options: BrowseOptions,
         read: impl AsyncFn(BrowseOptions) -> Result<Page<T>, Error>,
@@ -56,10 +67,13 @@ impl ReadArgs {
         let mut left = self.limit();
         let mut revision = None;
         loop {
-            let page = read(options.limit(u32::try_from(left).unwrap_or(0))).await.map_err(failure)?;
+            let page = match read(options.limit(u32::try_from(left).unwrap_or(0))).await {
+                Ok(page) => page,
+                Err(error) => return Err(past.failure(error).await),
+            };
             let revision = *revision.get_or_insert(page.revision);
-            listing.add(&page.items)?;
             left = left.saturating_sub(page.items.len());
+            listing.add(&page.items.into_iter().map(R::from).collect::<Vec<_>>())?;
             match page.next {
                 Some(next) if left > 0 => options = next,
                 next => return listing.finish(revision, next.is_some()),
@@ -92,8 +106,8 @@ impl LevelArgs {
         self.prefix.clone().unwrap_or_default().into_vec()
     }
 
-    async fn options(&self, client: &Client) -> Result<BrowseOptions, CliError> {
-        Ok(self.read.options(self.rev.resolve(client).await?).separator(self.separator.clone()))
+    fn options(&self, past: &Past) -> BrowseOptions {
+        self.read.options(past).separator(self.separator.clone())
     }
 }
 

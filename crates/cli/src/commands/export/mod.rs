@@ -17,6 +17,7 @@ use crate::error::{CliError, Exit};
 use crate::moment::Moment;
 use crate::options::bytes;
 use crate::output::progress::{Progress, Unit};
+use crate::past::{BackupArg, Past};
 use crate::signals::Signals;
 use scan::Scan;
 
@@ -44,6 +45,9 @@ pub struct ExportArgs {
     /// File to write instead of standard output; it appears only when complete, and is gzipped if it ends in .gz
     #[arg(short, long, value_name = "FILE")]
     output: Option<PathBuf>,
+
+    #[command(flatten)]
+    backup: BackupArg,
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -60,8 +64,8 @@ impl ExportArgs {
             return Err(CliError::usage("--rev must not be negative"));
         }
         let client = context.client().await?;
-        let revision = self.rev.resolve(&client).await?;
-        let scan = Scan::start(&client, bytes(&self.prefix), revision, context.options.command_timeout).await?;
+        let past = Past::open(&client, self.rev, self.backup).await?;
+        let scan = Scan::start(&client, bytes(&self.prefix), past, context.options.command_timeout).await?;
         let output = self.path().map_or_else(Output::stdout, Output::create).map_err(|error| self.failed(&error))?;
         // A write to a pipe can block, and has nothing to undo, so a signal just ends the process.
         if !output.is_file() {

@@ -13,6 +13,7 @@ use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamRespon
 use tonic::Streaming;
 
 use crate::error::CliError;
+use crate::past::Past;
 
 /// The size that `Range` pages aim for. A request can limit only the number of keys, so each limit follows from the
 /// size of the previous page.
@@ -26,6 +27,7 @@ pub struct Scan {
     /// The number of keys in the whole range.
     pub key_count: u64,
     client: Client,
+    past: Past,
     message_timeout: Duration,
     /// The keys that have not been returned yet.
     remaining: RangeRequest,
@@ -36,11 +38,15 @@ pub struct Scan {
 }
 
 impl Scan {
-    /// Checks that the range is readable. Revision 0 selects the latest.
-    pub async fn start(client: &Client, prefix: Bytes, revision: i64, timeout: Duration) -> Result<Self, CliError> {
+    /// Checks that the range is readable.
+    pub async fn start(client: &Client, prefix: Bytes, past: Past, timeout: Duration) -> Result<Self, CliError> {
         let (key, range_end) = Span::Prefix.bounds(prefix);
+        let revision = past.revision;
         let all = RangeRequest { key, range_end, revision, ..Default::default() };
-        let counted = client.kv().range(RangeRequest { count_only: true, ..all.clone() }).await?;
+        let counted = match past.range(RangeRequest { count_only: true, ..all.clone() }).await {
+            Ok(counted) => counted,
+            Err(error) => return Err(past.failure(error).await),
+        };
         let revision = if revision > 0 { revision } else { counted.header.map_or(0, |header| header.revision) };
         Ok(Scan {
             revision,
@@ -49,7 +55,8 @@ impl Scan {
             message_timeout: timeout,
             remaining: RangeRequest { revision, ..all },
             stream: None,
-            has_range_stream: true,
+            has_range_stream: !past.is_archived,
+            past,
             page_keys: PAGE_KEYS_FIRST,
             is_finished: false,
         })
@@ -91,7 +98,7 @@ impl Scan {
     async fn read_page(&mut self) -> Result<RangeResponse, Error> {
         self.stream = None;
         loop {
-            match self.client.kv().range(RangeRequest { limit: self.page_keys, ..self.remaining.clone() }).await {
+            match self.past.range(RangeRequest { limit: self.page_keys, ..self.remaining.clone() }).await {
                 // The values have become larger, and the response does not fit.
                 Err(error) if error.code() == Some(Code::ResourceExhausted) && self.page_keys > 1 => {
                     self.page_keys /= 2

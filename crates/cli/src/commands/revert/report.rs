@@ -1,4 +1,5 @@
-//! Prints the preview and the outcome of a revert. Values are shown only on request, because they may be secrets.
+//! Prints the preview and the outcome of a revert. Values may be secrets, so it shows them only on request, and in
+//! the dry run of a revert from the backup, whose old values the history cannot show.
 
 use std::io::{BufWriter, Write};
 use std::time::{Duration, SystemTime};
@@ -110,7 +111,8 @@ impl Preview<'_> {
     /// As `diff` does.
     fn describe(&self, change: &Change) -> String {
         let key = plain_or_quoted(&change.key);
-        if !self.args.show_values {
+        let shows_old_value = self.args.dry_run && self.plan.is_from_backup && self.args.kubernetes_namespace.is_none();
+        if !(self.args.show_values || shows_old_value && change.value.is_some()) {
             return key;
         }
         let values: Vec<_> =

@@ -79,8 +79,7 @@ async fn dispatch(local: &LocalKeyspace, kind: Kind) -> Result<CallReply, Error>
         }
         Kind::Usage(query) => browse::to_reply(local.usage_page(query.key.clone(), browse::options(query)).await?),
         Kind::RevisionAt(time_ms) => {
-            let WithHeader { header, body } = local.revision_at(time_ms).await?;
-            CallReply { revision: body.get(), ..reply(header) }
+            CallReply { revision: local.revision_at(time_ms).await?.revision, ..reply(local.header()) }
         }
         Kind::ArchiveDiff(request) => match local.archive_diff(request).await? {
             Ok(response) => CallReply { archive_diff: Some(response), ..reply(local.header()) },

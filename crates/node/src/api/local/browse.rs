@@ -1,13 +1,17 @@
-//! Reads the pages of list, history, diff and usage.
+//! Reads the pages of list, history, diff, usage and changes.
 
 use super::LocalKeyspace;
 use crate::api::kv::{BrowseOptions, KeyVersion, Page};
+use crate::api::wire;
 use crate::common::error::Error;
+use crate::fleet::Period;
 use crate::keyspace::browse::{self, Items, KeyChange, ListEntry, PAGE_BYTES, PrefixUsage, Query};
 use bytes::Bytes;
 use quorate_core::{KeyRange, Rejection, Revision, View, check_embedded_key, resolve_revision};
+use quorate_proto::quorate_v1::{ChangesRequest, ChangesResponse};
 use quorate_proto::unix_time::time_from_seconds;
 use quorate_storage::ReadView;
+use std::sync::Arc;
 
 impl LocalKeyspace {
     pub(in crate::api) async fn list(&self, prefix: Bytes, options: BrowseOptions) -> Result<Page<ListEntry>, Error> {
@@ -59,26 +63,68 @@ impl LocalKeyspace {
         self.scan(prefix, options, |view, query| Ok(browse::usage(view, query)?)).await
     }
 
-    /// Reads a page on a dedicated thread, as one of the node's few long reads.
+    pub async fn changes(&self, request: ChangesRequest) -> Result<ChangesResponse, Error> {
+        let range = browse::changed_range(&request);
+        check_embedded_key(&range)?;
+        let now_ms = self.running.env.wall_clock_ms();
+        let serializable = request.serializable;
+        let read = move |view: &ReadView| {
+            let revisions =
+                (view.compacted().max(Revision::INITIAL), resolve_revision(view, Revision::new(request.revision))?);
+            Ok(browse::changes(view, &request, revisions, now_ms, wire::key_value)?)
+        };
+        let (view, mut response) = self.long_read(&range, serializable, read).await?;
+        response.header = Some(wire::header(self.header_at(view.revision())));
+        Ok(response)
+    }
+
+    /// Reads a page on a dedicated thread.
     pub(super) async fn scan<T: Send + 'static>(
         &self,
         prefix: Bytes,
         options: BrowseOptions,
         read: impl FnOnce(&ReadView, &Query) -> Result<Items<T>, Error> + Send + 'static,
     ) -> Result<Page<T>, Error> {
-        // Hold no view while waiting for a permit, and no permit while waiting for the leader.
+        self.scan_in(None, prefix, options, read).await
+    }
+
+    /// As [`Self::scan`], in a replayed period instead of the history, if there is one.
+    pub(super) async fn scan_in<T: Send + 'static>(
+        &self,
+        period: Option<Arc<Period>>,
+        prefix: Bytes,
+        options: BrowseOptions,
+        read: impl FnOnce(&ReadView, &Query) -> Result<Items<T>, Error> + Send + 'static,
+    ) -> Result<Page<T>, Error> {
         let range = browse::prefix_range(&prefix);
-        drop(self.read_view(&range, options.serializable).await?);
+        let read_page = {
+            let options = options.clone();
+            move |present: &ReadView| {
+                let view = period.as_ref().map_or(present, |period| &period.view);
+                let query = query(view, prefix, &options)?;
+                Ok((query.revision, read(view, &query)?))
+            }
+        };
+        let (view, (revision, items)) = self.long_read(&range, options.serializable, read_page).await?;
+        Ok(self.page(&view, revision, items, options))
+    }
+
+    /// Runs one of the node's few long reads on a dedicated thread, if the caller may read `range`.
+    pub(super) async fn long_read<T: Send + 'static>(
+        &self,
+        range: &KeyRange,
+        serializable: bool,
+        read: impl FnOnce(&ReadView) -> Result<T, Error> + Send + 'static,
+    ) -> Result<(ReadView, T), Error> {
+        // Hold no view while waiting for a permit, and no permit while waiting for the leader.
+        drop(self.read_view(range, serializable).await?);
         let permit = self.replica.resources.long_reads.acquire().await?;
-        let view = self.read_view(&range, true).await?;
-        let query = query(&view, prefix, &options)?;
-        let revision = query.revision;
+        let view = self.read_view(range, true).await?;
         let work = move |_: &dyn Fn() -> bool| {
             let _permit = permit;
-            read(&view, &query).map(|items| (view, items))
+            read(&view).map(|result| (view, result))
         };
-        let (view, items) = self.spawn_blocking("quorate-read", work).await??;
-        Ok(self.page(&view, revision, items, options))
+        self.spawn_blocking("quorate-read", work).await?
     }
 
     fn page<T>(&self, view: &ReadView, revision: Revision, page: Items<T>, options: BrowseOptions) -> Page<T> {

@@ -59,6 +59,11 @@ impl LocalKeyspace {
         self.header_at(self.group().state.store.revision())
     }
 
+    /// The leader that this replica knows of.
+    pub fn leader(&self) -> Option<quorate_core::MemberId> {
+        self.group().role().leader
+    }
+
     pub fn header_at(&self, revision: Revision) -> Header {
         Header {
             cluster_id: self.replica.cluster_id,

@@ -1,66 +1,187 @@
-//! Finds the revision at a time, and compares the keyspace with a point in its backup.
+//! Finds the revision at a time, and reads the states that only the backup has.
 
 use super::LocalKeyspace;
-use crate::api::{WithHeader, wire};
-use crate::common::MIGRATION_LEASE;
+use crate::api::kv::BrowseOptions;
+use crate::api::wire;
+use crate::common::bounded_view::BoundedView;
 use crate::common::error::Error;
-use crate::fleet::Replayed;
+use crate::fleet::{Period, Replayed};
 use crate::keyspace::browse::{self, Query};
+use crate::keyspace::validate;
 use crate::snapshot::archive_reader::{Moment, NO_BACKUP};
-use quorate_core::{Caller, Revision, View};
-use quorate_proto::quorate_v1::{DiffRequest, DiffResponse};
+use quorate_core::{Caller, RangeRequest, Revision, View, check_embedded_key};
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::quorate_v1::{
+    ArchiveReadRequest, ArchiveReadResponse, ChangesRequest, ChangesResponse, DiffRequest, DiffResponse,
+    ReplayProgress, RevisionAtResponse,
+};
 use quorate_storage::ReadView;
+use std::sync::Arc;
 
 const NEEDS_OPT_IN: &str = "only the keyspace's root may read its backup, and authentication is off; \
                             turn it on, or start the members with --backup-revert-without-auth";
-const BEFORE_ITS_DATA: &str =
-    "the backup shows that it was still new, or that `migrate` was still copying into it; give a revision instead";
+
+/// A state from the backup.
+#[derive(Clone)]
+struct Archived {
+    period: Arc<Period>,
+    revision: Revision,
+}
+
+/// Why a read of the backup has no result.
+enum Unanswered {
+    Replaying(ReplayProgress),
+    /// The reason is for the client.
+    Refused(String),
+    Failed(Error),
+}
+
+impl<E: Into<Error>> From<E> for Unanswered {
+    fn from(error: E) -> Self {
+        Self::Failed(error.into())
+    }
+}
+
+/// A revision of 0 stands for the time.
+fn moment(revision: i64, time_millis: u64) -> Moment {
+    if revision == 0 { Moment::TimeMillis(time_millis) } else { Moment::Revision(Revision::new(revision)) }
+}
 
 impl LocalKeyspace {
-    /// Returns 0 if the revision is not known.
-    pub async fn revision_at(&self, time_ms: u64) -> Result<WithHeader<Revision>, Error> {
+    pub async fn revision_at(&self, time_ms: u64) -> Result<RevisionAtResponse, Error> {
         let view = self.view_for_user().await?;
-        let revision = view.revision_at(time_ms, self.running.env.wall_clock_ms());
-        Ok(WithHeader { header: self.header_at(view.revision()), body: revision.unwrap_or(Revision::ZERO) })
+        let mut response = RevisionAtResponse::default();
+        response.header = Some(wire::header(self.header_at(view.revision())));
+        response.revision = view.revision_at(time_ms, self.running.env.wall_clock_ms()).map_or(0, Revision::get);
+        response.compact_revision = view.compacted().get();
+        response.has_backup = self.has_backup();
+        Ok(response)
     }
 
     /// The inner error tells the client why the backup cannot be read.
     pub async fn archive_diff(&self, request: DiffRequest) -> Result<Result<DiffResponse, String>, Error> {
+        let outcome = self.diff_from_archive(request, None).await;
+        self.answer(outcome, |response, header, progress| {
+            response.header = Some(header);
+            response.replay = Some(progress);
+        })
+    }
+
+    /// The inner error tells the client why the backup cannot be read.
+    pub async fn archive_read(
+        &self,
+        request: ArchiveReadRequest,
+    ) -> Result<Result<ArchiveReadResponse, String>, Error> {
+        let outcome = Box::pin(self.read_archive(request)).await;
+        self.answer(outcome, |response, header, progress| {
+            response.header = Some(header);
+            response.replay = Some(progress);
+        })
+    }
+
+    fn answer<T: Default>(
+        &self,
+        outcome: Result<T, Unanswered>,
+        set_progress: fn(&mut T, pb::ResponseHeader, ReplayProgress),
+    ) -> Result<Result<T, String>, Error> {
+        match outcome {
+            Ok(response) => Ok(Ok(response)),
+            Err(Unanswered::Replaying(progress)) => {
+                let mut response = T::default();
+                set_progress(&mut response, wire::header(self.header()), progress);
+                Ok(Ok(response))
+            }
+            Err(Unanswered::Refused(reason)) => Ok(Err(reason)),
+            Err(Unanswered::Failed(error)) => Err(error),
+        }
+    }
+
+    async fn read_archive(&self, request: ArchiveReadRequest) -> Result<ArchiveReadResponse, Unanswered> {
+        let moment = match moment(request.revision, request.time_millis) {
+            Moment::Revision(revision) if request.changes.is_some() => Moment::WriteUntil(revision),
+            other => other,
+        };
+        let point = self.archived(moment).await?;
+        let at_point = |options: BrowseOptions| options.revision(point.revision);
+        let period = Some(point.period.clone());
+        let mut response = ArchiveReadResponse::default();
+        response.header = Some(wire::header(self.header()));
+        response.revision = point.revision.get();
+        if let Some(range) = request.range {
+            response.range = Some(self.archived_range(range, point).await?);
+        } else if let Some(list) = request.list {
+            let options = at_point(wire::list_options(&list));
+            let page = self.scan_in(period, list.prefix, options, |view, query| Ok(browse::list(view, query)));
+            response.list = Some(wire::list_response(page.await?));
+        } else if let Some(usage) = request.usage {
+            let options = at_point(wire::usage_options(&usage));
+            let page = self.scan_in(period, usage.prefix, options, |view, query| Ok(browse::usage(view, query)?));
+            response.usage = Some(wire::usage_response(page.await?));
+        } else if let Some(diff) = request.diff {
+            response.diff = Some(self.diff_from_archive(diff, Some(point)).await?);
+        } else if let Some(changes) = request.changes {
+            response.changes = Some(self.archived_changes(changes, point).await?);
+        }
+        Ok(response)
+    }
+
+    async fn archived_range(&self, request: pb::RangeRequest, point: Archived) -> Result<pb::RangeResponse, Error> {
+        let request = RangeRequest { revision: point.revision, ..wire::range_request(request)? };
+        validate::range(&request)?;
+        let permit = self.replica.resources.long_reads.acquire().await?;
+        let read = move |view: &BoundedView<'_>| Ok(quorate_core::range(view, &request)??);
+        let reply = self.read_on_thread(point.period.view.clone(), permit, read).await?;
+        Ok(wire::range_response(wire::header(self.header()), reply))
+    }
+
+    async fn archived_changes(&self, request: ChangesRequest, point: Archived) -> Result<ChangesResponse, Error> {
+        let range = browse::changed_range(&request);
+        check_embedded_key(&range)?;
+        let now_ms = self.running.env.wall_clock_ms();
+        let Archived { period, revision } = point;
+        let read = move |_: &ReadView| {
+            Ok(browse::changes(&period.view, &request, (period.first, revision), now_ms, wire::key_value)?)
+        };
+        Ok(self.long_read(&range, true, read).await?.1)
+    }
+
+    /// Compares the request's earlier point, from the backup, with `later`, or else with a revision in the history.
+    async fn diff_from_archive(
+        &self,
+        request: DiffRequest,
+        later: Option<Archived>,
+    ) -> Result<DiffResponse, Unanswered> {
+        let Archived { period, revision: from } =
+            self.archived(moment(request.from_revision, request.from_time_millis)).await?;
+        let mut options = wire::diff_options(&request);
+        options.revision = later.as_ref().map_or(options.revision, |later| later.revision);
+        let read = move |view: &ReadView, query: &Query| Ok(browse::diff_between(&period.view, view, query, from)?);
+        let page = self.scan_in(later.map(|later| later.period), request.prefix, options, read).await?;
+        let mut response = wire::diff_response(page);
+        response.from_revision = from.get();
+        Ok(response)
+    }
+
+    /// The only way into the backup. It decides who may read there.
+    async fn archived(&self, moment: Moment) -> Result<Archived, Unanswered> {
         let auth = self.view_for_user().await?.auth();
         auth.check_root(&self.caller)?;
-        if self.running.fleet.archive.readers_for(&self.replica).is_empty() {
-            return Ok(Err(NO_BACKUP.into()));
+        if !self.has_backup() {
+            return Err(Unanswered::Refused(NO_BACKUP.into()));
         }
         // People compact to put old secrets out of reach.
         if !auth.enabled() && self.caller != Caller::System && !self.running.config.options.backup_revert_without_auth {
-            return Ok(Err(NEEDS_OPT_IN.into()));
+            return Err(Unanswered::Refused(NEEDS_OPT_IN.into()));
         }
-        let moment = match request.from_revision {
-            0 => Moment::TimeMillis(request.from_time_millis),
-            revision => Moment::Revision(Revision::new(revision)),
-        };
-        let past = match self.running.fleet.archive.replay_point(&self.replica, moment).await {
-            Replayed::Ready(past) => past,
-            Replayed::Failed(reason) => return Ok(Err(reason)),
-            Replayed::Pending(progress) => {
-                let mut response = DiffResponse::default();
-                response.header = Some(wire::header(self.header()));
-                response.replay = Some(progress);
-                return Ok(Ok(response));
-            }
-        };
-        let from = past.store.revision();
-        // The application's keys were elsewhere then. Taking them for absent would delete them.
-        let was_incomplete = from.get() == 1 || past.store.view().lease(MIGRATION_LEASE).is_some();
-        if was_incomplete && matches!(moment, Moment::TimeMillis(_)) {
-            return Ok(Err(BEFORE_ITS_DATA.into()));
+        match self.running.fleet.archive.replay_point(&self.replica, moment).await {
+            Replayed::Ready(period, revision) => Ok(Archived { period, revision }),
+            Replayed::Pending(progress) => Err(Unanswered::Replaying(progress)),
+            Replayed::Failed(reason) => Err(Unanswered::Refused(reason)),
         }
-        let read =
-            move |view: &ReadView, query: &Query| Ok(browse::diff_between(&past.store.view(), view, query, from)?);
-        let options = wire::diff_options(&request);
-        let mut response = wire::diff_response(self.scan(request.prefix, options, read).await?);
-        response.from_revision = from.get();
-        Ok(Ok(response))
+    }
+
+    fn has_backup(&self) -> bool {
+        !self.running.fleet.archive.readers_for(&self.replica).is_empty()
     }
 
     /// A linearizable view, for any user.

@@ -2,12 +2,12 @@
 //!
 //! Internal: this is public only for `quorate-server`, and may change in any release.
 
-mod diff;
+mod browse;
 mod requests;
 mod responses;
 mod status;
 
-pub use diff::{diff_options, diff_response};
+pub use browse::*;
 pub use requests::*;
 pub use responses::*;
 pub use status::{keyspace_status_code, status_code};

@@ -1,7 +1,7 @@
 //! Creates keyspaces and changes their settings.
 
 use super::checks::{check_available, check_supported, check_undeletable, named, new_record};
-use crate::cluster::catalog::CatalogEdit;
+use crate::cluster::catalog::{CatalogEdit, Deleted};
 use crate::common::keyspace_kind::KeyspaceKind;
 use crate::fleet::error::KeyspaceError;
 use crate::fleet::local_catalog::{Edited, LocalCatalog};
@@ -10,9 +10,12 @@ use crate::fleet::placement::loads::Loads;
 use crate::fleet::settings::{self, invalid};
 use crate::fleet::survey::{Survey, Surveyor};
 use crate::keyspace::Group;
-use quorate_proto::fleet_v1::{Create, KeyspaceRecord, Replica, Restore, Staged};
+use quorate_proto::fleet_v1::{Create, KeyspaceRecord, Predecessor, Replica, Restore, Staged};
 use quorate_proto::quorate_v1::{KeyspaceSettings, KeyspaceUpdateRequest};
 use std::sync::Arc;
+
+/// The backup can be read across this many undeletes.
+const PREDECESSORS_MAX: usize = 8;
 
 pub(crate) struct KeyspaceAdmin {
     pub cluster: Arc<Group>,
@@ -66,6 +69,7 @@ impl KeyspaceAdmin {
                 record.id = edit.allocate()?;
                 if let Some(deleted_id) = undeletes {
                     check_undeletable(edit.base, deleted_id)?;
+                    record.predecessors = edit.base.get_deleted(deleted_id).map(predecessors).unwrap_or_default();
                     edit.set_successor(deleted_id, record.id);
                 }
                 if let Some(Staged { member_id, upload_id, .. }) = staged {
@@ -127,4 +131,10 @@ fn update_default(edit: &mut CatalogEdit, mut update: KeyspaceSettings, survey: 
     check_supported(edit.base, survey)?;
     edit.set_default_leader_zone(zone);
     Ok(())
+}
+
+/// Those of the keyspace that brings `deleted` back.
+fn predecessors(Deleted { record, .. }: Deleted<'_>) -> Vec<Predecessor> {
+    let newest = Predecessor { id: record.id, name: record.name.clone() };
+    [newest].into_iter().chain(record.predecessors.iter().cloned()).take(PREDECESSORS_MAX).collect()
 }

@@ -11,19 +11,20 @@ use crate::common::config::Config;
 use crate::common::error::Error;
 use crate::common::ids::KeyspaceId;
 use crate::common::keyspace_kind::KeyspaceKind;
+use crate::data_dir::identity::keyspace_cluster_id;
 use crate::env::blocking;
 use crate::fleet::replicas::Replicas;
 use crate::fleet::storage::ReplicaStorage;
 use crate::raft::{self, ArchivedData, Provenance, Stored};
 use crate::replica::Replica;
-use crate::snapshot::archive_reader::{ArchiveReader, ArchivedKeyspace, Moment};
+use crate::snapshot::archive_reader::{ArchiveReader, ArchivedKeyspace, Incarnation, Moment};
 use crate::snapshot::replay::BaseInstall;
 use crate::timeline::history;
 use crate::timeline::relation::is_empty;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate_core::{AuthState, Revision, Term};
-use quorate_proto::fleet_v1::{Fetch, FetchOutcome, LogPosition};
+use quorate_core::{AuthState, GroupId, Revision, Term};
+use quorate_proto::fleet_v1::{Fetch, FetchOutcome, LogPosition, Predecessor};
 use quorate_storage::SnapshotMeta;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -84,8 +85,24 @@ impl ArchiveAccess {
 
     /// Starts to replay the replica's keyspace up to `moment`, unless that has begun, and waits briefly for it.
     pub async fn replay_point(&self, replica: &Replica, moment: Moment) -> Replayed {
-        let job = || Job::new(&self.storage, &self.dir, self.readers_for(replica), replica, moment);
-        self.points.replay(replica.group.state.keyspace_id, moment, job).await
+        let job = || {
+            Job::new(&self.storage, &self.dir, self.readers_for(replica), replica, self.incarnations(replica), moment)
+        };
+        self.points.replay(replica.group.state.keyspace_id, moment, self.storage.env.wall_clock_ms(), job).await
+    }
+
+    /// The replica's keyspace, and then those that it continues through undeletes.
+    fn incarnations(&self, replica: &Replica) -> Vec<Incarnation> {
+        let id = replica.group.state.keyspace_id;
+        let own = Incarnation { id: id.into(), name: replica.keyspace.clone(), cluster_id: replica.cluster_id };
+        let catalog = self.storage.catalog.current().unwrap_or_default();
+        let predecessors = catalog.get(id.get()).into_iter().flat_map(|record| &record.predecessors);
+        let earlier = predecessors.map(|Predecessor { id, name }| Incarnation {
+            id: GroupId::new(*id),
+            name: name.clone(),
+            cluster_id: keyspace_cluster_id(self.replicas.default.cluster_id, *id),
+        });
+        [own].into_iter().chain(earlier).collect()
     }
 
     /// The keyspace's own archive, and then the cluster's.

@@ -4,7 +4,7 @@
 //! The member that the client calls [relays](super::relay) the file to a member in the keyspace's zones, which
 //! [receives](uploads) it and builds an [engine](staging). That engine [becomes](replica) the first replica, and
 //! Raft copies it to the others. [`whole_cluster`] restores all keyspaces of a continuous backup, offline.
-//! [`fetch`] replays single keyspaces of it for `quorate recover`, and [`points`] for `quorate revert`.
+//! [`fetch`] replays single keyspaces of it for `quorate recover`, and [`points`] for reads of the past.
 //! An undelete needs no upload if the member with its source can hold a replica.
 //!
 //! INVARIANT(restore-staged): the catalog lists a restored keyspace only once its engine is complete, and its first
@@ -20,7 +20,7 @@ mod uploads;
 mod whole_cluster;
 
 pub(crate) use fetch::ArchiveAccess;
-pub(crate) use points::Replayed;
+pub(crate) use points::{Period, Replayed};
 pub(super) use replica::create_replica;
 pub(super) use uploads::Uploads;
 pub use whole_cluster::ClusterReplay;

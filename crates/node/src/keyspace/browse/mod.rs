@@ -1,13 +1,15 @@
-//! Paged reads of the key hierarchy: list, diff and usage.
+//! Paged reads of the key hierarchy: list, diff, usage and changes.
 //!
-//! Each function reads one page from a view. A page is limited both in its size and in the keys that it scans.
+//! Each function reads one page from a view. A page is limited in its size, and in the records that it loads.
 
+mod changes;
 mod diff;
 mod list;
 #[cfg(test)]
 mod tests;
 mod usage;
 
+pub(crate) use changes::{changed_range, changes};
 pub use diff::KeyChange;
 pub(crate) use diff::{diff, diff_between};
 pub use list::ListEntry;

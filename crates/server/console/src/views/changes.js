@@ -1,11 +1,13 @@
-// A live feed of the changes under a prefix.
+// The changes under a prefix: a live feed, above the list of the earlier ones.
 
 import { isDenied, watch } from "../api.js";
 import { fromWire, prefixRange, preview } from "../bytes.js";
-import { badge, changeBadge, describe, empty, fill, h, heading, notice, patch, sleep, table } from "../dom.js";
+import { badge, changeBadge, describe, fill, h, heading, notice, patch, sleep, table } from "../dom.js";
 import { clock, count, plural } from "../format.js";
 import { decode, isEncoded } from "../kubernetes.js";
 import { breadcrumbs, jumpForm, link, permissions } from "../navigation.js";
+import { revisionBefore } from "../revert.js";
+import { pastChanges } from "./past.js";
 import { revertLink } from "./revert.js";
 
 const ROWS_MAX = 200;
@@ -22,15 +24,17 @@ export async function changesView(main, prefix, signal) {
     Change: "",
     Key: "half",
     Value: "half code optional",
+    Undo: "optional",
   });
   const [status, problems] = [h("span", { class: "actions" }), h("div")];
-  const content = h("div", {}, empty("Waiting for changes", "They appear here as keys are written or deleted."));
+  const content = h("div");
+  const earlier = h("div");
   const pause = h("button", { "aria-pressed": "false" }, "Pause");
   const feed = { state: badge("plain", "Connecting"), total: 0, isPaused: false };
   pause.addEventListener("click", () => (pause.ariaPressed = String((feed.isPaused = !feed.isPaused))));
   fill(
     main,
-    heading("Live changes", status, pause, revertLink({ path: prefix, isPrefix: true }, "", "Revert")),
+    heading("Changes", status, pause, revertLink({ path: prefix, isPrefix: true }, "", "Revert")),
     h(
       "div",
       { class: "bar" },
@@ -40,6 +44,7 @@ export async function changesView(main, prefix, signal) {
     ),
     problems,
     content,
+    earlier,
   );
 
   /** @type {KeyEvent[]} The newest events that are not drawn yet. */
@@ -70,6 +75,14 @@ export async function changesView(main, prefix, signal) {
     feed.total += events.length;
     waiting = [...waiting, ...events.slice(-ROWS_MAX)].slice(-ROWS_MAX);
   };
+  try {
+    const { element, revision } = await pastChanges(prefix, signal);
+    fill(earlier, element);
+    request.start_revision = String(BigInt(revision) + 1n);
+  } catch (error) {
+    // The feed explains a missing permission, and waits for a quorum.
+    if (!isDenied(error)) fill(earlier, notice("bad", `The earlier changes are not shown. ${describe(error)}`));
+  }
   while (!signal.aborted) {
     const error = await watch(request, signal, receive).catch((/** @type {unknown} */ error) => error);
     if (isDenied(error)) {
@@ -90,6 +103,7 @@ function cells(event) {
     changeBadge(event),
     link("history", fromWire(kv.key)),
     valueCell(fromWire(kv.value)),
+    revertLink({ path: fromWire(kv.key), isPrefix: false }, revisionBefore(kv.mod_revision), "Revert to before this"),
   ];
 }
 

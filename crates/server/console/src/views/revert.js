@@ -89,7 +89,7 @@ function pointForm(scope, point) {
 }
 
 /** @type {(label: string, done: number, total: number) => HTMLElement} */
-function progress(label, done, total) {
+export function progress(label, done, total) {
   const bar = h("progress", { value: String(done), max: String(total || 1) });
   return h("label", { class: "loading" }, `${label}… `, bar);
 }

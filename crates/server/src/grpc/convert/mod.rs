@@ -11,8 +11,8 @@ use quorate_proto::etcdserverpb as pb;
 use tonic::Status;
 
 pub use wire::{
-    delete_request, diff_options, diff_response, event, header, key_value, lease_time_to_live, put_request,
-    range_response, to_txn_response, watch_create,
+    delete_request, event, header, key_value, lease_time_to_live, put_request, range_response, to_txn_response,
+    watch_create,
 };
 
 /// As [`wire::range_request`].

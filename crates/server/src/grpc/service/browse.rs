@@ -2,52 +2,33 @@
 
 use super::Rpc;
 use crate::grpc::context::RequestContext;
-use crate::grpc::convert::{diff_options, diff_response, header, key_value};
+use crate::grpc::convert::{header, key_value};
 use crate::request::limits::Limit;
 use crate::request::status::rejected;
 use bytes::Bytes;
 use quorate_core::{Rejection, Revision};
-use quorate_node::kv::{BrowseOptions, KeyVersion, ListEntry, PrefixUsage, PutOptions};
+use quorate_node::kv::{BrowseOptions, KeyVersion, PutOptions};
+use quorate_node::wire;
 use quorate_proto::mvccpb::{self, event::EventType};
 use quorate_proto::quorate_v1 as pb;
 use quorate_proto::unix_time::time_to_seconds;
 use std::time::Duration;
 use tonic::Status;
 
-/// The options of a request.
-macro_rules! options {
-    ($request:ident) => {{
-        let mut options = BrowseOptions::new().limit($request.limit).revision(Revision::new($request.revision));
-        options.serializable = $request.serializable;
-        options
-    }};
-}
-
-/// The response for a page that continues at a key.
-macro_rules! response {
-    ($type:ident, $page:ident, $field:ident = $convert:expr) => {{
-        let mut response = pb::$type::default();
-        response.header = Some(header($page.header));
-        response.revision = $page.revision.get();
-        response.$field = $page.items.into_iter().map($convert).collect();
-        response.next = $page.next.map(|next| next.start).unwrap_or_default();
-        Ok(response)
-    }};
-}
-
 pub async fn list(ctx: &RequestContext, request: pb::ListRequest) -> Rpc<pb::ListResponse> {
-    let call = (request.prefix, options!(request).separator(request.separator).start(request.start));
+    let call = (request.prefix.clone(), wire::list_options(&request));
     let page = ctx
         .execute(call, |keyspace, (prefix, options)| async move { keyspace.forwarding().list(prefix, options).await });
-    let page = page.await?;
-    response!(ListResponse, page, entries = entry)
+    Ok(wire::list_response(page.await?))
 }
 
 pub async fn history(ctx: &RequestContext, request: pb::HistoryRequest) -> Rpc<pb::HistoryResponse> {
     if request.key.is_empty() {
         return Err(rejected(Rejection::EmptyKey));
     }
-    let call = (request.key.clone(), options!(request));
+    let mut options = BrowseOptions::new().limit(request.limit).revision(Revision::new(request.revision));
+    options.serializable = request.serializable;
+    let call = (request.key.clone(), options);
     let page =
         ctx.execute(call, |keyspace, (key, options)| async move { keyspace.forwarding().history(key, options).await });
     let page = page.await?;
@@ -63,23 +44,23 @@ pub async fn history(ctx: &RequestContext, request: pb::HistoryRequest) -> Rpc<p
 
 pub async fn diff(ctx: &RequestContext, request: pb::DiffRequest) -> Rpc<pb::DiffResponse> {
     let from = Revision::new(request.from_revision);
-    let call = (request.prefix.clone(), diff_options(&request));
+    let call = (request.prefix.clone(), wire::diff_options(&request));
     let page =
         ctx.execute(call, |keyspace, (prefix, options)| async move {
             keyspace.forwarding().diff(prefix, from, options).await
         })
         .await?;
-    Ok(diff_response(page))
+    Ok(wire::diff_response(page))
 }
 
 pub async fn usage(ctx: &RequestContext, request: pb::UsageRequest) -> Rpc<pb::UsageResponse> {
-    let call = (request.prefix, options!(request).separator(request.separator).start(request.start));
+    let call = (request.prefix.clone(), wire::usage_options(&request));
     let page =
         ctx.execute(call, |keyspace, (prefix, options)| async move {
             keyspace.forwarding().usage_page(prefix, options).await
         })
         .await?;
-    response!(UsageResponse, page, prefixes = prefix_usage)
+    Ok(wire::usage_response(page))
 }
 
 pub async fn put_with_ttl(ctx: &RequestContext, request: pb::PutWithTtlRequest) -> Rpc<pb::PutWithTtlResponse> {
@@ -111,29 +92,9 @@ pub async fn put_with_ttl(ctx: &RequestContext, request: pb::PutWithTtlRequest) 
     Ok(response)
 }
 
-fn entry(entry: ListEntry) -> pb::ListEntry {
-    let mut converted = pb::ListEntry::default();
-    converted.is_prefix = entry.is_prefix();
-    converted.key = entry.key;
-    if let Some(meta) = entry.meta {
-        converted.mod_revision = meta.modified.main.get();
-        converted.version = meta.version;
-        converted.lease = meta.lease.get();
-    }
-    converted
-}
-
 fn event(key: &Bytes, version: KeyVersion) -> mvccpb::Event {
     let tombstone =
         || mvccpb::KeyValue { key: key.clone(), mod_revision: version.revision.get(), ..Default::default() };
     let kind = if version.kv.is_some() { EventType::Put } else { EventType::Delete };
     mvccpb::Event { r#type: kind.into(), kv: Some(version.kv.map_or_else(tombstone, key_value)), prev_kv: None }
-}
-
-fn prefix_usage(usage: PrefixUsage) -> pb::PrefixUsage {
-    let mut converted = pb::PrefixUsage::default();
-    converted.prefix = usage.prefix;
-    converted.keys = usage.keys;
-    converted.bytes = usage.bytes;
-    converted
 }

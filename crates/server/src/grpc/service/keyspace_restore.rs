@@ -8,7 +8,7 @@ use crate::request::status::keyspace_status;
 use crate::telemetry::audit::outcome;
 use crate::transport::Body;
 use bytes::Bytes;
-use quorate_node::{KeyspaceRestore, KeyspaceUpload};
+use quorate_node::{KeyspaceRestore, KeyspaceUpload, Replaced};
 use quorate_proto::quorate_v1::{KeyspaceRestoreRequest, KeyspaceRestoreResponse};
 use std::sync::Arc;
 use tonic::Status;
@@ -56,8 +56,13 @@ impl Restore {
         restore.skip_hash_check = start.skip_hash_check;
         let (hash, generated_password) = ctx.root_password(start.root_password).await?;
         restore.root_password = hash;
-        let upload = ctx.node.begin_keyspace_restore(&start.name, restore).await.map_err(keyspace_status)?;
-        Ok(Accepted { upload, generated_password })
+        let upload = if start.is_migration {
+            let replaced = Replaced { cluster_id: start.replaces_cluster_id, revision: start.replaces_revision };
+            ctx.node.begin_migration(&start.name, restore, Some(replaced).filter(|it| it.cluster_id != 0)).await
+        } else {
+            ctx.node.begin_keyspace_restore(&start.name, restore).await
+        };
+        Ok(Accepted { upload: upload.map_err(keyspace_status)?, generated_password })
     }
 
     async fn receive(&mut self, accepted: Accepted) -> Result<KeyspaceRestoreResponse, Status> {

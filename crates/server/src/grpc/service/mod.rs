@@ -27,8 +27,9 @@ mod watch;
 
 use super::call::{Call, Reply, UnaryCall};
 use super::context::RequestContext;
-use super::stream::{bidi, server_streaming};
-use super::{decode, encode};
+use super::decode;
+use super::message::encode_with_leader;
+use super::stream::{bidi, leader_id, server_streaming};
 use crate::request::method::{Method, unknown_method};
 use crate::request::status::unknown;
 use crate::transport::Body;
@@ -76,12 +77,14 @@ impl<'a> Unary<'a> {
         F: Future<Output = Rpc<A>> + Send + 'a,
     {
         let can_write = self.method.can_write();
+        let keyspace = self.method.begins_with_header().then(|| self.ctx.keyspace());
         let reply = move |response: Rpc<A>| {
             let response = response?;
             let has_changed = can_write && has_changed(&response);
             let mut frame = BytesMut::new();
             // gRPC cannot frame 2 GiB. After a write, that must not look like a rejection.
-            encode(&response, &mut frame).map_err(|failure| if has_changed { unknown(failure) } else { failure })?;
+            encode_with_leader(&response, leader_id(keyspace), &mut frame)
+                .map_err(|failure| if has_changed { unknown(failure) } else { failure })?;
             Ok(Reply { frame: frame.freeze(), has_changed })
         };
         Ok(handler(self.ctx, decode(self.message)?).map(reply).boxed())
@@ -124,6 +127,8 @@ fn start(call: Unary<'_>) -> Rpc<Pending<'_>> {
         Method::PutWithTtl => call.run(browse::put_with_ttl),
         Method::RevisionAt => call.run(past::revision_at),
         Method::ArchiveDiff => call.run(past::archive_diff),
+        Method::Changes => call.run(past::changes),
+        Method::ArchiveRead => call.run(past::archive_read),
         Method::MemberList => call.run(cluster::member_list),
         Method::MemberAdd => call.run(cluster::member_add),
         Method::MemberRemove => call.run(cluster::member_remove),

@@ -78,6 +78,8 @@ const ROUTES: &[(&str, &str)] = &[
     ("/quorate/put-with-ttl", "/quorate.v1.Browse/PutWithTtl"),
     ("/quorate/revision-at", "/quorate.v1.Past/RevisionAt"),
     ("/quorate/archive-diff", "/quorate.v1.Past/ArchiveDiff"),
+    ("/quorate/changes", "/quorate.v1.ChangeLog/Changes"),
+    ("/quorate/archive-read", "/quorate.v1.ChangeLog/ArchiveRead"),
     ("/quorate/top", "/quorate.v1.Activity/Top"),
     ("/quorate/overview", "/quorate.v1.Overview/ClusterOverview"),
     ("/quorate/keyspace/create", "/quorate.v1.Keyspaces/KeyspaceCreate"),

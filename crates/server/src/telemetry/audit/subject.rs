@@ -18,7 +18,7 @@ const KEY_BYTES_MAX: usize = 1024;
 type Line = Map<String, Value>;
 
 /// Whether a method only reads keys or status. Snapshot is excluded because it exports the whole database, and
-/// ArchiveDiff because it reads what was compacted.
+/// ArchiveDiff and ArchiveRead because they read what was compacted.
 pub fn is_read_only(method: Method) -> bool {
     match method {
         Method::Range
@@ -51,6 +51,7 @@ pub fn is_read_only(method: Method) -> bool {
         | Method::List
         | Method::History
         | Method::Diff
+        | Method::Changes
         | Method::RevisionAt
         | Method::Usage
         | Method::TrashList
@@ -69,6 +70,7 @@ pub fn is_read_only(method: Method) -> bool {
         | Method::Alarm
         | Method::Defragment
         | Method::ArchiveDiff
+        | Method::ArchiveRead
         | Method::Snapshot
         | Method::MoveLeader
         | Method::Downgrade
@@ -134,14 +136,9 @@ fn try_describe(method: Method, message: Bytes, line: &mut Line) -> Result<(), p
         }
         Method::List => prefix(line, "list", quorate_v1::ListRequest::decode(message)?.prefix),
         Method::Diff => prefix(line, "diff", quorate_v1::DiffRequest::decode(message)?.prefix),
-        Method::ArchiveDiff => {
-            let request = quorate_v1::DiffRequest::decode(message)?;
-            prefix(line, "diff", request.prefix);
-            match request.from_revision {
-                0 => set(line, "from_time_millis", request.from_time_millis),
-                revision => set(line, "from_revision", revision),
-            }
-        }
+        Method::ArchiveDiff => archive_diff(line, quorate_v1::DiffRequest::decode(message)?),
+        Method::Changes => changes(line, quorate_v1::ChangesRequest::decode(message)?),
+        Method::ArchiveRead => archive_read(line, quorate_v1::ArchiveReadRequest::decode(message)?),
         Method::Usage => prefix(line, "usage", quorate_v1::UsageRequest::decode(message)?.prefix),
         Method::History => {
             ranges(line, vec![Op::of("history", quorate_v1::HistoryRequest::decode(message)?.key, Bytes::new())]);
@@ -386,6 +383,41 @@ fn txn(txn: pb::TxnRequest, ops: &mut Vec<Op>) {
             Some(pb::request_op::Request::RequestTxn(nested)) => self::txn(nested, ops),
             None => {}
         }
+    }
+}
+
+fn changes(line: &mut Line, request: quorate_v1::ChangesRequest) {
+    if request.is_prefix {
+        prefix(line, "history", request.key);
+    } else {
+        ranges(line, vec![Op::of("history", request.key, Bytes::new())]);
+    }
+}
+
+/// The order of the reads is the one in which a member looks for them.
+fn archive_read(line: &mut Line, request: quorate_v1::ArchiveReadRequest) {
+    match request.revision {
+        0 => set(line, "at_time_millis", request.time_millis),
+        revision => set(line, "at_revision", revision),
+    }
+    if let Some(range) = request.range {
+        ranges(line, vec![Op::of("range", range.key, range.range_end)]);
+    } else if let Some(list) = request.list {
+        prefix(line, "list", list.prefix);
+    } else if let Some(usage) = request.usage {
+        prefix(line, "usage", usage.prefix);
+    } else if let Some(diff) = request.diff {
+        archive_diff(line, diff);
+    } else if let Some(request) = request.changes {
+        changes(line, request);
+    }
+}
+
+fn archive_diff(line: &mut Line, request: quorate_v1::DiffRequest) {
+    prefix(line, "diff", request.prefix);
+    match request.from_revision {
+        0 => set(line, "from_time_millis", request.from_time_millis),
+        revision => set(line, "from_revision", revision),
     }
 }
 

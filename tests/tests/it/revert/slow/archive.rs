@@ -28,12 +28,18 @@ async fn only_a_keyspaces_root_reads_its_backup_and_never_that_of_an_earlier_nam
     };
     let revert = format!("revert k --to-time {time} --yes");
     fails(&format!("{revert} --user app:pw"), "only the keyspace's root may read its backup");
+    fails(&format!("get k --rev {time} --user app:pw"), "only the keyspace's root may read its backup");
+    fails("history k --prefix --from-backup --user app:pw", "only the keyspace's root may read its backup");
+    fails("history z --prefix --user app:pw", "permission denied");
+    assert_eq!(site.run_in("a", &format!("get k --rev {time}")), "k\nsecret\n");
     assert!(site.run_in("a", &revert).contains("back to 3, read from the backup"));
     assert_eq!(site.value("a"), "secret");
     fails("get k --rev 3", "required revision has been compacted");
-    let is_recorded =
-        |line: &str| ["ArchiveDiff", "\"from_revision\":3", "\"root\""].iter().all(|part| line.contains(part));
-    eventually("the audit line", async || std::fs::read_to_string(&audit).unwrap().lines().any(is_recorded)).await;
+    for parts in [["ArchiveDiff", "\"from_revision\":3", "\"root\""], ["ArchiveRead", "\"at_revision\":3", "\"range\""]]
+    {
+        let is_recorded = |line: &str| parts.iter().all(|part| line.contains(part));
+        eventually("the audit line", async || std::fs::read_to_string(&audit).unwrap().lines().any(is_recorded)).await;
+    }
 
     fails("revert first --to-revision 4 --yes --user app:pw", "permission denied");
     for line in ["put kz 1", "put z 1", "role grant-permission app read z --prefix"] {

@@ -1,16 +1,18 @@
-//! Past states of keyspaces, replayed from the archive into temporary engines for as long as a revert reads them.
+//! Past states of keyspaces, replayed from the archive into temporary engines for as long as clients read them.
 //!
 //! Calls do not wait for a replay. They ask again, so any member can take over, and an abandoned replay ends.
 
 mod job;
+mod period;
 
 pub(super) use job::Job;
+pub(crate) use period::Period;
 
-use super::staging::Staged;
 use crate::common::ids::KeyspaceId;
 use crate::env::blocking;
 use crate::snapshot::archive_reader::Moment;
 use parking_lot::Mutex;
+use quorate_core::Revision;
 use quorate_proto::quorate_v1::ReplayProgress;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,8 +22,8 @@ use tokio::time::{Instant, sleep, timeout};
 /// The most points on one member, and of one keyspace there. Further callers wait.
 const POINTS_MAX: usize = 3;
 const KEYSPACE_POINTS_MAX: usize = 2;
-/// A point is deleted after this long without a call. It outlasts the pause between a dry run and the revert.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// A point is deleted after this long without a call. It outlasts the pause in which a user reads the last answer.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 /// The same, if another point is waiting for its place.
 const CONTENDED_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a call waits before it returns the progress.
@@ -30,7 +32,8 @@ const CALL_WAIT: Duration = Duration::from_millis(500);
 #[derive(Clone)]
 pub(crate) enum Replayed {
     Pending(ReplayProgress),
-    Ready(Arc<Staged>),
+    /// With the revision at the moment that was asked for.
+    Ready(Arc<Period>, Revision),
     /// The reason is for the client.
     Failed(String),
 }
@@ -51,10 +54,10 @@ struct Slot {
 }
 
 impl Slot {
-    fn holds(&self, keyspace: KeyspaceId, moment: Moment) -> bool {
-        let has_revision =
-            matches!(&*self.state.borrow(), Replayed::Ready(past) if moment == Moment::Revision(past.store.revision()));
-        self.keyspace == keyspace && (self.moment == moment || has_revision)
+    /// The state at an earlier moment, if the replay has passed it and kept it.
+    fn on_the_way(&self, moment: Moment, now_ms: u64) -> Option<Replayed> {
+        let Replayed::Ready(period, _) = &*self.state.borrow() else { return None };
+        Some(Replayed::Ready(period.clone(), period.revision_at(moment, now_ms)?))
     }
 }
 
@@ -64,7 +67,16 @@ impl Points {
     }
 
     /// Starts `job` unless the point has a slot, and waits briefly for its outcome.
-    pub async fn replay(self: &Arc<Self>, keyspace: KeyspaceId, moment: Moment, job: impl FnOnce() -> Job) -> Replayed {
+    pub async fn replay(
+        self: &Arc<Self>,
+        keyspace: KeyspaceId,
+        moment: Moment,
+        now_ms: u64,
+        job: impl FnOnce() -> Job,
+    ) -> Replayed {
+        if let Some(ready) = self.find_kept(keyspace, moment, now_ms) {
+            return ready;
+        }
         let Some(mut state) = self.find_or_start(keyspace, moment, job) else {
             sleep(CALL_WAIT).await;
             return Replayed::Pending(ReplayProgress::default());
@@ -78,6 +90,14 @@ impl Points {
         outcome
     }
 
+    fn find_kept(&self, keyspace: KeyspaceId, moment: Moment, now_ms: u64) -> Option<Replayed> {
+        self.slots.lock().iter_mut().filter(|slot| slot.keyspace == keyspace).find_map(|slot| {
+            let ready = slot.on_the_way(moment, now_ms)?;
+            slot.last_call = Instant::now();
+            Some(ready)
+        })
+    }
+
     /// Returns `None` if the point has no slot and none is free.
     fn find_or_start(
         self: &Arc<Self>,
@@ -86,7 +106,7 @@ impl Points {
         job: impl FnOnce() -> Job,
     ) -> Option<watch::Receiver<Replayed>> {
         let mut slots = self.slots.lock();
-        if let Some(slot) = slots.iter_mut().find(|slot| slot.holds(keyspace, moment)) {
+        if let Some(slot) = slots.iter_mut().find(|slot| slot.keyspace == keyspace && slot.moment == moment) {
             slot.last_call = Instant::now();
             return Some(slot.state.clone());
         }
