@@ -26,6 +26,9 @@ const ARTIFACTS: [&str; 6] = ["quorate ", "quorate_", "quorate-", "quorate-opera
 /// The files and directories that are searched. The changelog is not, because it names earlier versions.
 const SEARCHED: [&str; 5] = ["Cargo.toml", "README.md", "CONTRIBUTING.md", "deploy", "docs"];
 
+/// Names the version that was measured, which a release must not change.
+const FIGURES_PAGE: &str = "PERFORMANCE.md";
+
 /// Without arguments, checks the copies. With a version, writes it everywhere.
 pub fn run(args: &[String]) -> Result<()> {
     match args {
@@ -65,6 +68,9 @@ fn outdated(root: &Path, version: &str) -> Result<Vec<(PathBuf, String)>> {
             if name != "tests" && !name.starts_with('.') {
                 pending.extend(files::list(&path)?);
             }
+            continue;
+        }
+        if name == FIGURES_PAGE {
             continue;
         }
         let bytes = std::fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
