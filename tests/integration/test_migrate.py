@@ -1,8 +1,12 @@
-"""`quorate migrate` under load: a real kube-apiserver moves from etcd, and the lag is measured. Both print times."""
+"""`quorate migrate` under load: a real kube-apiserver moves from etcd and back. Every test prints its times."""
 
+import base64
+import http.client
 import itertools
 import json
+import os
 import re
+import shutil
 import ssl
 import threading
 import time
@@ -14,11 +18,13 @@ from harness import QUORATE
 from harness.cluster import Cluster, http_get
 from harness.process import run, wait_for
 
-pytestmark = [pytest.mark.slow, pytest.mark.tools(apt=["etcd-server", "openssl"])]
+pytestmark = [pytest.mark.slow, pytest.mark.tools(apt=["etcd-client", "etcd-server", "openssl"])]
 
 ETCD = "http://127.0.0.9:2379"
 TARGET = ",".join(f"http://127.0.0.{11 + index}:2379" for index in range(3))
 MIGRATE = (QUORATE, "migrate", "--from", ETCD, "--endpoints", TARGET)
+# More than `migrate` replays key by key. The manual's figures use 2000.
+SOURCE_MEGABYTES = int(os.environ.get("MIGRATE_SOURCE_MEGABYTES", "300"))
 MAPS = "/api/v1/namespaces/default/configmaps"
 KINDS = [
     *(f"/api/v1/{kind}" for kind in ("configmaps", "events", "namespaces", "secrets", "services")),
@@ -26,15 +32,19 @@ KINDS = [
 ]
 
 
+def start_etcd(daemons, directory):
+    daemon = daemons.start(
+        directory.name,
+        *("etcd", "--data-dir", directory, "--listen-peer-urls=http://127.0.0.9:2380"),
+        *(f"--listen-client-urls={ETCD}", f"--advertise-client-urls={ETCD}", f"--quota-backend-bytes={8 << 30}"),
+    )
+    wait_for("etcd", lambda: http_get(f"{ETCD}/health")[0] == 200, timeout=300)
+    return daemon
+
+
 @pytest.fixture
 def etcd(daemons, work):
-    daemon = daemons.start(
-        "etcd",
-        *("etcd", "--data-dir", work / "etcd", "--listen-peer-urls=http://127.0.0.9:2380"),
-        *(f"--listen-client-urls={ETCD}", f"--advertise-client-urls={ETCD}"),
-    )
-    wait_for("etcd", lambda: http_get(f"{ETCD}/health")[0] == 200)
-    return daemon
+    return start_etcd(daemons, work / "etcd")
 
 
 class ApiServer:
@@ -72,8 +82,8 @@ class ApiServer:
 class Load:
     """Creates, updates and deletes config maps, and records events, which Kubernetes attaches to leases."""
 
-    def __init__(self, api):
-        self.api, self.rounds, self.errors, self.stopping = api, [], [], threading.Event()
+    def __init__(self, api, prefix="load"):
+        self.api, self.prefix, self.rounds, self.errors, self.stopping = api, prefix, [], [], threading.Event()
         self.threads = [threading.Thread(target=self.write, args=(writer,), daemon=True) for writer in range(4)]
         for thread in self.threads:
             thread.start()
@@ -81,7 +91,7 @@ class Load:
     def write(self, writer):
         try:
             for number in itertools.takewhile(lambda _: not self.stopping.is_set(), itertools.count()):
-                name = f"load-{writer}-{number}"
+                name = f"{self.prefix}-{writer}-{number}"
                 created = self.api.call("POST", MAPS, {"metadata": {"name": name}})
                 self.api.call("PUT", f"{MAPS}/{name}", {**created, "data": {"text": name * 50}})
                 about = {"kind": "ConfigMap", "namespace": "default", "name": name}
@@ -105,10 +115,73 @@ class Load:
         assert not self.errors
 
 
-def cut_over(follower):
+class Puts:
+    """Puts of 1 KB through the JSON gateway, at a fixed rate."""
+
+    def __init__(self, address, keyspace, per_second):
+        self.address, self.headers = address, {"quorate-keyspace": keyspace}
+        self.latencies, self.errors, self.stopping, self.began = [], [], threading.Event(), time.monotonic()
+        writers = -(-per_second // 20)
+        self.interval = writers / per_second
+        self.threads = [threading.Thread(target=self.write, args=(writer,), daemon=True) for writer in range(writers)]
+        for thread in self.threads:
+            thread.start()
+
+    def write(self, writer):
+        connection = http.client.HTTPConnection(self.address, timeout=60)
+        for number in itertools.count():
+            if self.stopping.wait(self.began + number * self.interval - time.monotonic()):
+                return
+            put = {"key": f"puts/{writer}/{number % 100}".encode(), "value": os.urandom(1000)}
+            body = json.dumps({name: base64.b64encode(data).decode() for name, data in put.items()})
+            sent = time.monotonic()
+            try:
+                connection.request("POST", "/v3/kv/put", body.encode(), self.headers)
+                response = connection.getresponse()
+                text = response.read()
+            except OSError as error:
+                return self.errors.append(error)
+            if response.status != 200:
+                return self.errors.append(text)
+            self.latencies.append(time.monotonic() - sent)
+
+    def stop(self):
+        """Describes the rate and the latency."""
+        self.stopping.set()
+        for thread in self.threads:
+            thread.join()
+        assert not self.errors
+        rate, latencies = len(self.latencies) / (time.monotonic() - self.began), sorted(self.latencies)
+        p99 = latencies[len(latencies) * 99 // 100]
+        return f"{rate:.0f} puts/s, p99 {p99 * 1000:.0f} ms, at most {latencies[-1] * 1000:.0f} ms"
+
+
+def fill(work):
+    """Imports keys of 10 KB that Kubernetes does not read."""
+    with (work / "filler.csv").open("w") as file:
+        file.write("id,text\n")
+        file.writelines(f"{number},{os.urandom(5000).hex()}\n" for number in range(SOURCE_MEGABYTES * 100))
+    columns = ("--format=csv", "--key=id", "--prefix=filler/")
+    run(QUORATE, "--endpoints", ETCD, "--command-timeout=60s", "import", work / "filler.csv", *columns, timeout=1800)
+    (work / "filler.csv").unlink()
+
+
+def count_keys(endpoints):
+    output = run(QUORATE, "--endpoints", endpoints, "get", "", "--prefix", "--count-only", "-w", "json").stdout
+    return json.loads(output)["count"]
+
+
+def update(api, objects, name):
+    """A resource version that the earlier store issued is still good for an update."""
+    old = next(item for item in objects["/api/v1/configmaps"] if item["metadata"]["name"] == name)
+    new = api.call("PUT", f"{MAPS}/{name}", {**old, "data": {"text": "moved"}})
+    assert int(new["metadata"]["resourceVersion"]) > int(old["metadata"]["resourceVersion"])
+
+
+def cut_over(follower, *options):
     """Returns the duration of the cutover command in seconds."""
     started = time.monotonic()
-    run(*MIGRATE, "--cutover")
+    run(*MIGRATE, *options, "--cutover")
     seconds = time.monotonic() - started
     assert follower.process.wait(timeout=60) == 0
     return seconds
@@ -147,12 +220,60 @@ def test_kube_apiserver_keeps_its_objects_and_resource_versions(etcd, daemons, w
     api = ApiServer(daemons, work, TARGET)
     assert api.objects() == before
 
-    # A resource version that etcd issued is still good for an update.
-    old = next(item for item in before["/api/v1/configmaps"] if item["metadata"]["name"] == "load-0-1")
-    new = api.call("PUT", f"{MAPS}/load-0-1", {**old, "data": {"text": "moved"}})
-    assert int(new["metadata"]["resourceVersion"]) > int(old["metadata"]["resourceVersion"])
+    update(api, before, "load-0-1")
     with capsys.disabled():
         print(f"\n{sum(map(len, before.values()))} objects: cutover {seconds:.1f} s, {peak_lag(follower)}")
+
+
+@pytest.mark.tools(conda=["kubernetes-server=1.34.3"])
+def test_kube_apiserver_moves_from_a_large_etcd_into_a_keyspace_and_back(etcd, daemons, work, capsys):
+    fill(work)
+    api = ApiServer(daemons, work, ETCD)
+    load = Load(api)
+    load.wait(50)
+    load.stop()
+    wait_for("a compaction", lambda: run(QUORATE, "--endpoints", ETCD, "get", "k", "--rev=2", check=False).returncode)
+    ports = [f"http://127.0.0.{11 + index}:2391" for index in range(3)]
+    cluster = Cluster(daemons, work, flags=lambda index: [f"--listen-keyspace-urls=kube={ports[index]}"])
+    cluster.cli("keyspace", "create", "kube", "--quota", "8GiB")
+    cluster.cli("keyspace", "create", "neighbour")
+    neighbour, writes = Puts("127.0.0.11:2379", "neighbour", 20), Puts("127.0.0.9:2379", "default", 600)
+
+    follower = daemons.start("migrate", *MIGRATE, "--keyspace=kube")
+    wait_for("the verification", lambda: "Verified all" in follower.output() or follower.process.poll(), timeout=1800)
+    copy_seconds = time.monotonic() - writes.began
+    assert "from a snapshot" in follower.output() and follower.process.poll() is None, follower.output()
+    load = Load(api, "during")
+    load.wait(50)
+    load.stop()
+    wait_for("a small lag", lambda: re.findall(r"lag \d+ \((\d+) s\)", follower.output())[-1] == "0", timeout=600)
+    source_writes = writes.stop()
+    before = api.objects()
+    api.daemon.kill()
+    seconds = cut_over(follower, "--keyspace=kube")
+    assert count_keys(ports[0]) == count_keys(ETCD) > SOURCE_MEGABYTES * 100
+    etcd.kill()
+    shutil.rmtree(work / "etcd")
+    api = ApiServer(daemons, work, ",".join(ports))
+    assert api.objects() == before
+    update(api, before, "load-0-1")
+
+    # The manual's way back.
+    before = api.objects()
+    api.daemon.kill()
+    keys = count_keys(ports[0])
+    cluster.cli("--keyspace=kube", "snapshot", "save", work / "backup.db")
+    neighbour_writes = neighbour.stop()
+    tool = shutil.which("etcdutl") or "etcdctl"
+    run(tool, "snapshot", "restore", work / "backup.db", "--data-dir", work / "etcd-again")
+    start_etcd(daemons, work / "etcd-again")
+    assert count_keys(ETCD) == keys
+    api = ApiServer(daemons, work, ETCD)
+    assert api.objects() == before
+    update(api, before, "load-0-1")
+    with capsys.disabled():
+        print(f"\n{SOURCE_MEGABYTES} MB: verified in {copy_seconds:.0f} s, cutover {seconds:.1f} s, {peak_lag(follower)}")
+        print(f"etcd took {source_writes}\nanother keyspace took {neighbour_writes}")
 
 
 def test_lag_under_a_write_benchmark(etcd, daemons, work, capsys):
