@@ -13,5 +13,9 @@ pub const LOCK: i64 = 0x6d69_6772_6174_6500;
 /// it also shows that no other client has written, and an abandoned migration cannot keep a lock from expiring.
 pub const HOLD: i64 = LOCK + 4;
 
+/// Never granted. The leader reports that it exists if any client has granted or renewed a lease since the last
+/// revocation of a reserved one. Every migration ends with such a revocation, so this shows that clients have moved in.
+pub const LEASES_IN_USE: i64 = LOCK + 5;
+
 /// A year.
 pub const HOLD_TTL_SECONDS: i64 = 365 * 24 * 3600;

@@ -6,12 +6,12 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use quorate_proto::migration::{HOLD, HOLD_TTL_SECONDS, LOCK};
+use quorate_proto::migration::{HOLD, HOLD_TTL_SECONDS, LEASES_IN_USE, LOCK};
 use tokio::time::{Instant, sleep};
 
 use super::cluster::Cluster;
 use super::error::{Error, Result};
-use super::leases::{grant, granted_ttl, renew, revoke};
+use super::leases::{self, grant, granted_ttl, renew, revoke};
 use super::state::Migration;
 use crate::retries::Retries;
 
@@ -125,9 +125,6 @@ pub async fn request_cutover(target: &Cluster) -> Result<Response> {
         let is_locked = exists(target, LOCK).await?;
         if exists(target, DONE).await? {
             let has_unverified_passwords = exists(target, UNVERIFIED).await?;
-            for id in [HOLD, LOCK, REQUEST, DONE, UNVERIFIED] {
-                revoke(target, id).await?;
-            }
             return Ok(Response::Done { has_unverified_passwords });
         }
         if !is_locked && grant(target, LOCK, LOCK_TTL).await? {
@@ -138,6 +135,20 @@ pub async fn request_cutover(target: &Cluster) -> Result<Response> {
             return Ok(Response::Failed);
         }
     }
+}
+
+/// Removes what a cutover by another process has left. The caller must have stopped renewing leases.
+pub async fn clear(target: &Cluster) -> Result<()> {
+    for id in [HOLD, LOCK, REQUEST, DONE, UNVERIFIED] {
+        revoke(target, id).await?;
+    }
+    Ok(())
+}
+
+/// Whether clients hold leases on the target, as they do after a cutover. A running migration renews leases too.
+pub async fn has_lease_holders(target: &Cluster) -> Result<bool> {
+    let is_in_use = !exists(target, LOCK).await? && exists(target, LEASES_IN_USE).await?;
+    Ok(is_in_use && !leases::list(target).await?.is_empty())
 }
 
 /// Reports a successful cutover to the process that requested it.

@@ -171,7 +171,8 @@ async fn for_each<T, F: Future<Output = Result<T>>>(
     stream::iter(ids).map(call).buffer_unordered(REQUESTS_MAX).try_collect().await
 }
 
-async fn list(cluster: &Cluster) -> Result<BTreeSet<i64>> {
+/// The leases of clients.
+pub async fn list(cluster: &Cluster) -> Result<BTreeSet<i64>> {
     Ok(cluster.tag(cluster.client.leases().await)?.into_iter().filter(|id| !RESERVED_IDS.contains(id)).collect())
 }
 

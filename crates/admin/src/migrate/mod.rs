@@ -222,7 +222,12 @@ impl Migrator {
     async fn prepare(&mut self, spool: &Spool) -> Result<(Cluster, Option<Base>)> {
         let source = self.source();
         // This also fails early if the user lacks the root role.
-        let accounts = auth::Accounts::read(&source).await?;
+        let accounts = auth::Accounts::read(&source).await.map_err(|error| match error {
+            Error::Request { source: cause, .. } if cause.to_string().ends_with("user name is empty") => {
+                Error::Unsuitable("the source needs a login; add --from-user, or --from-cert and --from-key".to_owned())
+            }
+            other => other,
+        })?;
         let needs_login = accounts.is_enabled();
         let (existing, reason) = match target::connect(self).await {
             Err(error) if self.keyspace.is_some() && error.is(|error| error.code() == Some(Code::NotFound)) => {
@@ -327,7 +332,9 @@ impl Presence {
                 let _ = leases::revoke(target, HOLD).await;
             }
             let _ = leases::revoke(target, LOCK).await;
-        } else if is_cutover && result.is_err() {
+        } else if result.is_ok() {
+            let _ = control::clear(target).await;
+        } else if is_cutover {
             let _ = leases::revoke(target, control::REQUEST).await;
         }
     }

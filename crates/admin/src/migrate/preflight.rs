@@ -28,6 +28,13 @@ pub async fn check(source: &Cluster, target: &Cluster, transfer: Transfer) -> Re
     };
     let status = source.tag(source.client.maintenance().status(StatusRequest {}).await)?;
     check_quota(&status, transfer, limits.quota_bytes)?;
+    if matches!(transfer, Transfer::Keys) && (1..=status.db_size_in_use.unsigned_abs()).contains(&limits.quota_bytes) {
+        source.reporter.warning(&format!(
+            "the source uses {} bytes, and the target's quota or disk allows {}. If the copy stops, raise that and run \
+             this command again",
+            status.db_size_in_use, limits.quota_bytes
+        ));
+    }
     if let Some(ttl) = shortest_ttl(source).await?.filter(|ttl| *ttl < limits.min_lease_ttl_seconds) {
         return Err(Error::Unsuitable(format!(
             "the source has a lease of {ttl} s, but the target grants at least {} s; lower the target's \

@@ -14,7 +14,7 @@ use super::history::{Base, Seeding};
 use super::keyspace::Existing;
 use super::preflight::{self, Transfer};
 use super::state::Migration;
-use super::verify::compare_page;
+use super::verify::{compare_page, compare_survivors};
 use super::{Migrator, control};
 use crate::retries::{Retries, is_transient};
 
@@ -113,6 +113,12 @@ pub async fn prepare(source: &Cluster, accounts: Accounts, target: Cluster, migr
 async fn resume(source: &Cluster, existing: Existing, migrator: &Migrator) -> Result<Plan> {
     let Existing { target, header } = &existing;
     let is_held = control::exists(target, HOLD).await?;
+    // Their leases end on the source, and following that would delete their keys.
+    if !is_held && control::has_lease_holders(target).await? {
+        return Err(Error::Unsuitable(
+            "clients already hold leases on the target, as they do after a cutover; nothing was changed".to_owned(),
+        ));
+    }
     let migration = Migration::new(source.clone(), target.clone(), migrator.txn_ops_max);
     match check_origin(&migration).await {
         Ok(()) if is_held => Ok(Plan::Follow(existing.target, None)),
@@ -134,7 +140,7 @@ async fn resume(source: &Cluster, existing: Existing, migrator: &Migrator) -> Re
             }
             Err(Error::Unsuitable(format!(
                 "{reason}. It may hold the writes of other clients, so it was not replaced; migrate into another \
-                 keyspace, or delete this one first"
+                 keyspace"
             )))
         }
         Err(error) => Err(error),
@@ -161,6 +167,10 @@ async fn check_origin(migration: &Migration) -> Result<()> {
     match compare_page(migration, FIRST_KEY, FIRST_PAGE_LIMIT, applied).await {
         Err(Error::Mismatch(differences)) => Err(unrelated(list(&differences))),
         Err(error) if error.is(ClientError::is_compacted) => {
+            let differences = compare_survivors(migration, applied).await?;
+            if !differences.is_empty() {
+                return Err(unrelated(list(&differences)));
+            }
             Err(Error::Overtaken { applied, compacted: migration.source.oldest_revision(applied).await? })
         }
         result => result.map(drop),

@@ -83,6 +83,17 @@ pub async fn compare_page(migration: &Migration, key: Bytes, limit: i64, revisio
     if differences.is_empty() { Ok(original) } else { Err(Error::Mismatch(differences)) }
 }
 
+/// Compares those of the source's first keys that have not changed since `revision`, which it may have compacted.
+pub async fn compare_survivors(migration: &Migration, revision: i64) -> Result<Vec<String>> {
+    let mut originals = migration.source.page(FIRST_KEY, FIRST_PAGE_LIMIT, 0).await?.kvs;
+    originals.retain(|kv| kv.mod_revision <= revision);
+    let mut copies = Vec::new();
+    for original in &originals {
+        copies.extend(migration.target.get(&original.key, revision).await?);
+    }
+    Ok(differences(&originals, &copies))
+}
+
 async fn compare_changed(migration: &Migration, keys: BTreeSet<Bytes>, retries: &Retries) -> Result<()> {
     let Migration { source, target, .. } = migration;
     let compare = |key: Bytes| async move {

@@ -5,6 +5,8 @@ use quorate_proto::migration::{self, HOLD_TTL_SECONDS, RESERVED_IDS};
 
 const LOCK: LeaseId = LeaseId::new(migration::LOCK);
 
+pub(crate) const LEASES_IN_USE: LeaseId = LeaseId::new(migration::LEASES_IN_USE);
+
 pub(crate) const HOLD: Lease =
     Lease { id: LeaseId::new(migration::HOLD), ttl_seconds: HOLD_TTL_SECONDS, remaining_ttl_seconds: 0 };
 

@@ -112,6 +112,9 @@ impl Group {
             return None;
         }
         let ttls: Vec<i64> = ttls.into_iter().map_while(|ttl| ttl).collect();
+        if ids.iter().zip(&ttls).any(|(id, ttl)| *ttl > 0 && !migration::is_reserved(*id)) {
+            self.state.are_leases_in_use.store(true, Ordering::Relaxed);
+        }
         self.state.metrics.lease_renewed.fetch_add(ttls.len() as u64, Ordering::Relaxed);
         Some(ttls)
     }
@@ -171,7 +174,10 @@ impl Group {
             PeerRequest::LeaseRemaining(remaining) => {
                 self.confirm_leadership().await?;
                 let now = self.state.lease_now();
-                let remaining_seconds = self.leading_clock()?.remaining(now, LeaseId::new(remaining.id)).unwrap_or(-1);
+                let id = LeaseId::new(remaining.id);
+                let is_in_use = id == migration::LEASES_IN_USE && self.state.are_leases_in_use.load(Ordering::Relaxed);
+                let remaining_seconds =
+                    if is_in_use { 1 } else { self.leading_clock()?.remaining(now, id).unwrap_or(-1) };
                 Some(PeerResponse::LeaseRemaining(pb::LeaseRemainingReply { remaining_seconds }))
             }
             PeerRequest::LeaseList(_) => {

@@ -57,6 +57,8 @@ pub(crate) struct GroupState {
     pub(crate) are_leases_paused: AtomicBool,
     /// Whether a client other than `migrate` has written since the [hold](migration::HOLD) was granted, or since the start.
     pub(super) has_client_write: AtomicBool,
+    /// See [`migration::LEASES_IN_USE`]. Only the leader sees renewals.
+    pub(super) are_leases_in_use: AtomicBool,
     /// Set before the store loses its keys and leases, and cleared once it has them again.
     is_catalog_only: AtomicBool,
     /// Advances with every applied entry.
@@ -168,6 +170,7 @@ impl GroupState {
             lease_time: Mutex::new(lease_time),
             are_leases_paused: AtomicBool::new(false),
             has_client_write: AtomicBool::new(false),
+            are_leases_in_use: AtomicBool::new(false),
             is_catalog_only: AtomicBool::new(false),
             leases_changed: Notify::new(),
             applied: watch::Sender::new(applied),
@@ -520,6 +523,11 @@ impl ApplyHooks for GroupState {
         self.metrics.applies.observe(command, succeeded, took);
         if succeeded && matches!(command, Command::LeaseGrant { id, .. } if *id == migration::HOLD.id) {
             self.has_client_write.store(false, Ordering::Relaxed);
+        }
+        if succeeded && matches!(command, Command::LeaseGrant { id, .. } if !migration::is_reserved(*id)) {
+            self.are_leases_in_use.store(true, Ordering::Relaxed);
+        } else if matches!(command, Command::LeaseRevoke { id } if migration::is_reserved(*id)) {
+            self.are_leases_in_use.store(false, Ordering::Relaxed);
         }
     }
 

@@ -56,8 +56,45 @@ async fn limits_are_checked_before_anything_is_copied() {
     migrate.expect(&["--cutover"], 0, "the source accepts larger requests");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_second_cutover_spares_the_leases_of_clients_that_have_moved() {
+    let Some([_, etcd]) = etcd_versions() else { return };
+    let (source, target) = tokio::join!(Cluster::start(&etcd, 1, &[]), Cluster::quorate(1));
+    let lease = source.client.lease_grant(600).await.unwrap().id;
+    source.client.put("service", "up", PutOptions::new().lease(lease)).await.unwrap();
+    let migrate = migrate_into("a", &source, &target);
+    migrate.expect(&["--cutover"], 0, "keyspace a does not exist, so this starts a new migration");
+    // No client has moved yet.
+    let follower = migrate.follow();
+    migrate.expect(&["--cutover"], 0, "Cutover complete");
+    expect_exit(&follower, 0, "Cutover complete");
+    migrate.expect(&["--cutover"], 0, "Cutover complete");
+
+    let to = connect(&target, "a").await;
+    let _alive = to.lease_keep_alive(lease).await.unwrap();
+    source.client.lease_revoke(lease).await.unwrap();
+    for options in [&["--cutover"][..], &[]] {
+        migrate.expect(options, 1, "clients already hold leases on the target");
+    }
+    assert_eq!(to.get("service", None).await.unwrap().kvs.len(), 1);
+    Migrate::new(&source, &target).expect(&["--cutover"], 0, "whose root administers all the others");
+}
+
 mod slow {
     use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_unfinished_copy_of_another_source_is_not_replaced() {
+        let Some([_, etcd]) = etcd_versions() else { return };
+        let (first, second, target) =
+            tokio::join!(Cluster::start(&etcd, 1, &[]), Cluster::start(&etcd, 1, &[]), Cluster::quorate(1));
+        first.client.put("owner", "first", None).await.unwrap();
+        second.client.put("owner", "second", None).await.unwrap();
+        overtake(&second.client).await;
+        migrate_into("a", &first, &target).follow().kill();
+        migrate_into("a", &second, &target).expect(&[], 1, "neither empty nor a copy of the source");
+        assert_eq!(connect(&target, "a").await.get("owner", None).await.unwrap().kvs[0].value, "first");
+    }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn an_interruption_loses_no_lease_and_is_seeded_again_but_never_over_another_clients_write() {

@@ -4,6 +4,7 @@ use super::LocalKeyspace;
 use crate::api::leases::Target;
 use crate::api::{LeaseRenewer, LeaseTimeToLive, WithHeader, unexpected_reply};
 use crate::common::error::Error;
+use crate::common::migration;
 use crate::env::in_real_time;
 use crate::keyspace::{LEASE_BYTES, Written};
 use crate::raft::AppliedReply;
@@ -94,6 +95,9 @@ impl LocalKeyspace {
         let body = match view.lease(id) {
             Some(lease) if ttl_seconds >= 0 => {
                 LeaseTimeToLive { id, ttl_seconds, granted_ttl_seconds: lease.ttl_seconds, keys }
+            }
+            None if id == migration::LEASES_IN_USE && ttl_seconds >= 0 => {
+                LeaseTimeToLive { id, ttl_seconds, granted_ttl_seconds: ttl_seconds, keys }
             }
             Some(_) | None => LeaseTimeToLive { id, ttl_seconds: -1, granted_ttl_seconds: 0, keys: Vec::new() },
         };
