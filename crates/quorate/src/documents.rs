@@ -63,6 +63,8 @@ fn documents() -> Vec<(PathBuf, String)> {
 
 fn add_options(command: &Command, options: &mut BTreeSet<String>) {
     options.extend(command.get_arguments().filter_map(|argument| argument.get_long()).map(str::to_owned));
+    let aliases = command.get_arguments().filter_map(|argument| argument.get_visible_aliases()).flatten();
+    options.extend(aliases.map(str::to_owned));
     command.get_subcommands().for_each(|command| add_options(command, options));
 }
 

@@ -36,9 +36,14 @@ async fn a_prefix_lists_one_line_for_each_revision_and_says_where_the_past_begin
     let json = cli.json("history k/ --prefix --limit 1");
     assert_eq!((&json["changes"][0]["puts"], &json["more"]), (&1.into(), &true.into()));
     cli.fails("history k/ --prefix --since 6 --until 3", "--since is after --until");
+    cli.fails("history k/ --prefix --since 1798979000", "--since is a future revision");
+    assert!(lines(&cli, "k/ --prefix --since 7").is_empty());
+    assert!(cli.notes("history k/ --deletions").contains("Add --prefix"));
+    cli.run("keyspace create new");
+    assert!(cli.notes("--keyspace new history k/ --prefix --since @1").contains("quorate trash list"));
 
     let notes = cli.notes("history k/ --prefix");
-    let revert = notes.split_once("quorate ").unwrap().1.split(" --endpoints").next().unwrap();
+    let revert = notes.split_once("quorate ").unwrap().1.split(" --context").next().unwrap();
     assert_eq!(revert, "revert k/ --only-missing --to-revision 4");
     assert!(!notes.contains("known past"), "{notes}");
 

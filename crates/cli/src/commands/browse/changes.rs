@@ -71,6 +71,8 @@ pub struct Walk<'a> {
     pub revision: i64,
     /// Whether any page has come from the backup.
     pub has_read_backup: bool,
+    /// Whether the period begins at a time before the first write.
+    pub has_reached_creation: bool,
 }
 
 impl<'a> Walk<'a> {
@@ -92,6 +94,7 @@ impl<'a> Walk<'a> {
             reached: None,
             revision: 0,
             has_read_backup: false,
+            has_reached_creation: false,
         }
     }
 
@@ -132,6 +135,7 @@ impl<'a> Walk<'a> {
     fn cross(&mut self, page: &ChangesResponse) {
         let revision = page.known_after_revision;
         if self.since.is_after(revision, page.known_since_seconds) {
+            self.has_reached_creation = revision <= 1 && matches!(self.since, Since::Seconds(_));
             return self.finish();
         }
         let is_stuck = self.is_in_backup && revision >= self.request.revision;

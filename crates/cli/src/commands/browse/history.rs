@@ -1,7 +1,7 @@
 //! `history`: the versions of one key, or the changes under a prefix.
 
 use std::cell::Cell;
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt as _;
 
 use clap::Args;
@@ -11,16 +11,15 @@ use quorate_proto::quorate_v1::{ChangesRequest, RevisionChanges};
 use quorate_proto::unix_time::time_from_seconds;
 use serde_json::json;
 
+use super::bursts::Bursts;
 use super::changes::{Horizon, Since, Walk};
 use super::history_rows::{Summary, Version};
 use super::listing::{Listing, Row};
 use super::{Consistency, ReadArgs};
-use crate::connection_flags::connection_flags;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::moment::Moment;
 use crate::options::bytes;
-use crate::output::shell_word;
 use crate::past::{self, Past};
 
 /// Arguments of `history`.
@@ -52,30 +51,35 @@ pub struct HistoryArgs {
 
     #[command(flatten)]
     read: ReadArgs,
+
+    /// Whether the user gave `--from-backup`, which `--since` only implies.
+    #[arg(skip)]
+    needs_backup: bool,
 }
 
 impl HistoryArgs {
     /// Prints the versions or the changes, newest first.
     pub async fn run(mut self, context: &Context) -> Result<(), CliError> {
-        let is_asked = self.read.backup.from_backup;
+        self.needs_backup = self.read.backup.from_backup;
         self.read.backup.from_backup |= self.since.is_some();
         if self.prefix {
             let listing = Listing::new(context, "changes", ["revision", "time", "puts", "deletions", "keys"])?;
             let client = context.client().await?;
             let until = self.read.open(&client, self.rev).await?;
-            let mut largest: Option<RevisionChanges> = None;
+            let mut bursts = Bursts::default();
             let summarize = |change: RevisionChanges| {
-                if change.deletions > largest.as_ref().map_or(0, |largest| largest.deletions) {
-                    largest = Some(change.clone());
-                }
+                bursts.add(&change);
                 Summary(change)
             };
-            self.print_changes(&client, &until, is_asked, listing, summarize, None).await?;
-            largest.inspect(|change| suggest_revert(context, change));
+            self.print_changes(context, &client, &until, listing, summarize, None).await?;
+            bursts.suggest_revert(context);
             return Ok(());
         }
         let listing = Listing::new(context, "versions", ["revision", "type", "version", "lease", "value", "time"])?;
         let listing = listing.decode(self.decode)?;
+        if self.key.as_bytes().ends_with(b"/") {
+            eprintln!("Hint: this is the history of one key. Add --prefix for the keys under it.");
+        }
         let client = context.client().await?;
         let until = self.read.open(&client, self.rev).await?;
         if !self.read.backup.from_backup && !self.deletions && !until.is_archived {
@@ -85,7 +89,7 @@ impl HistoryArgs {
             |change: RevisionChanges| Version::new(change.revision, change.kv, time_from_seconds(change.time_seconds));
         let survivor = |kv: KeyValue| Version::new(kv.mod_revision, Some(kv), None);
         let has_survivor = self.since.is_none() && !self.deletions;
-        self.print_changes(&client, &until, is_asked, listing, version, Some(&survivor as _).filter(|_| has_survivor))
+        self.print_changes(context, &client, &until, listing, version, Some(&survivor as _).filter(|_| has_survivor))
             .await
     }
 
@@ -118,12 +122,12 @@ impl HistoryArgs {
         Ok(())
     }
 
-    /// `is_asked` is whether the user gave `--from-backup`. `survivor` shows the version that predates the known past.
+    /// `survivor` shows the version that predates the known past.
     async fn print_changes<T: Row<N>, const N: usize>(
         &self,
+        context: &Context,
         client: &Client,
         until: &Past,
-        is_asked: bool,
         mut listing: Listing<N>,
         mut convert: impl FnMut(RevisionChanges) -> T,
         survivor: Option<&dyn Fn(KeyValue) -> T>,
@@ -141,6 +145,12 @@ impl HistoryArgs {
             listing.add(&changes.into_iter().map(&mut convert).collect::<Vec<_>>())?;
         }
         let revision = walk.revision;
+        if matches!(since, Since::After(after) if after > revision && revision > 0 && until.revision <= 0) {
+            return Err(CliError::failed(format!(
+                "--since is a future revision; the keyspace is at {revision}. For a Unix time, write @ before it"
+            )));
+        }
+        let has_reached_creation = walk.has_reached_creation;
         let has_more = !walk.is_finished();
         let has_read_backup = walk.has_read_backup;
         let horizon = walk.horizon();
@@ -153,14 +163,19 @@ impl HistoryArgs {
         let known_after = horizon.as_ref().map(|horizon| horizon.revision);
         listing.with_fields(format!(r#""known_after_revision":{},"#, json!(known_after))).finish(revision, has_more)?;
         match horizon {
-            Some(Horizon { refusal: Some(reason), .. }) if is_asked && !has_read_backup => {
+            Some(Horizon { refusal: Some(reason), .. }) if self.needs_backup && !has_read_backup => {
                 Err(CliError::failed(format!("cannot read the older changes: {reason}")))
             }
             Some(horizon) => {
                 note_horizon(client, &horizon, has_read_backup).await;
                 Ok(())
             }
-            None => Ok(()),
+            None => {
+                if has_reached_creation && context.named_keyspace().is_some() {
+                    eprintln!("{NAMESAKE_HINT}");
+                }
+                Ok(())
+            }
         }
     }
 
@@ -185,6 +200,9 @@ impl HistoryArgs {
 
 const BACKUP_HINT: &str = "Hint: the keyspace's backup reaches further back. Add --since TIME or --from-backup.";
 
+const NAMESAKE_HINT: &str = "The period begins before this keyspace's first write. If it replaced a deleted one, see \
+                             `quorate trash list`.";
+
 async fn note_horizon(client: &Client, horizon: &Horizon, has_read_backup: bool) {
     match &horizon.refusal {
         Some(reason) => eprintln!("{}: older changes have been compacted, and {reason}.", horizon.describe()),
@@ -196,24 +214,4 @@ async fn note_horizon(client: &Client, horizon: &Horizon, has_read_backup: bool)
             }
         }
     }
-}
-
-/// Names the command for the revision that deleted the most keys, which is the likeliest mistake.
-fn suggest_revert(context: &Context, change: &RevisionChanges) {
-    let (keys, exact) = if change.first_key == change.last_key {
-        (&change.first_key[..], " --exact")
-    } else {
-        (super::history_rows::common_prefix(change), "")
-    };
-    // No argument can hold a zero byte, and a dash would begin an option.
-    if keys.contains(&0) || keys.starts_with(b"-") {
-        return;
-    }
-    let flags: String = connection_flags(context).iter().flat_map(|flag| [" ", flag]).collect();
-    eprintln!(
-        "To bring back what revision {} deleted: quorate revert {}{exact} --only-missing --to-revision {}{flags}",
-        change.revision,
-        shell_word(OsStr::from_bytes(keys)),
-        change.revision - 1
-    );
 }

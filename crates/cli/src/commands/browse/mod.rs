@@ -1,5 +1,6 @@
 //! `ls`, `history`, `diff` and `du`: reads that etcd lacks. Each prints its result as it arrives, from one revision.
 
+mod bursts;
 mod changes;
 mod diff;
 mod du;

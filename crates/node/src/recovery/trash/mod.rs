@@ -101,7 +101,7 @@ impl TrashCommands {
             let with_id = if id.is_empty() { String::new() } else { format!(" with ID {id:?}") };
             let running = if catalog.id_of(name).is_some() { ", but one of that name is running" } else { "" };
             return settings::invalid(format!(
-                "the trash has no keyspace {name:?}{with_id}{running}; see `quorate trash list`"
+                "the trash has no keyspace {name:?}{with_id}{running}; see `quorate trash list`, whose IDs go in --id"
             ));
         };
         if catalog.id_of(new_name).is_some() {
