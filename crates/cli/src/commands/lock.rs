@@ -84,9 +84,16 @@ impl LockArgs {
                     return Err(CliError::failed("lock lost on init"));
                 }
                 context.print(Reply::Get(&response))?;
+                // As etcdctl does, it keeps running if only its key is deleted.
+                let warn = async {
+                    eprintln!("Warning: the lock is lost ({})", lock.lost().await);
+                    std::future::pending().await
+                };
                 tokio::select! {
+                    biased;
                     () = signals.next() => Ok(()),
                     _ = session.lost() => Err(CliError::failed("session expired")),
+                    never = warn => never,
                 }
             }
         }
