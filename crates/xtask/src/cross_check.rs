@@ -13,9 +13,10 @@ use crate::{files, tools};
 /// A version for which conda-forge has both targets.
 const RUST_VERSION: &str = "1.96.0";
 
-/// Stands in for the C compiler in build scripts. It writes empty object files, which a type check never reads.
-/// Questions about the compiler go to the host's.
+/// Stands in for the C compiler and for Windows' archiver in build scripts. It writes empty files, which a type check
+/// never reads. Questions about the compiler go to the host's.
 const NO_COMPILER: &str = r#"#!/bin/sh
+case "$1" in -out:*) : > "${1#-out:}"; exit ;; esac
 case " $* " in *" -c "*) ;; *) exec cc "$@" ;; esac
 while [ $# -gt 1 ]; do
     if [ "$1" = -o ]; then : > "$2"; fi
@@ -43,5 +44,6 @@ fn check(target: &str, package: &str) -> Result<()> {
     check.env("RUSTC", toolchain.join("rustc")).env("CARGO_TARGET_DIR", &build).env("CARGO_INCREMENTAL", "0");
     // conda's toolchain would link build scripts with a compiler that is only in its own environment.
     check.args(["--config", r#"target.'cfg(target_os = "linux")'.linker = "cc""#]);
+    check.env("AR_x86_64_pc_windows_msvc", &compiler);
     exec(check.env("TARGET_CC", &compiler).env("TARGET_CXX", &compiler).env("SDKROOT", &build))
 }
