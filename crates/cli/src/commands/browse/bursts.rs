@@ -52,7 +52,9 @@ impl Bursts {
         let options = format!("{exact}--only-missing --to-revision {}{flags}", burst.revision - 1);
         let arguments =
             if keys.starts_with(b"-") { format!("{options} -- {word}") } else { format!("{word} {options}") };
-        eprintln!("To bring back what revision {} and later ones deleted: quorate revert {arguments}", burst.revision);
+        let revision = burst.revision;
+        let what = if is_one_key { word } else { format!("what was deleted under {word} since revision {revision}") };
+        eprintln!("To bring back {what}: quorate revert {arguments}");
     }
 }
 
