@@ -1,4 +1,4 @@
-//! Measures the time and memory of `quorate revert`, from the history and from the backup.
+//! Measures the time and memory of `quorate revert` and `quorate history`, also from the backup.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -24,7 +24,7 @@ const CONFIG_MAPS: u64 = 200;
 /// Measure reverts.
 ///
 /// On one member with a file:// backup, delete a prefix and revert it from the history. On another, delete one of 500
-/// namespaces with generated pods, compact, and revert it from the backup.
+/// namespaces with generated pods, compact, and revert it from the backup. On a third, look for that deletion.
 #[derive(Parser)]
 pub struct Args {
     /// The `quorate` binary
@@ -51,10 +51,29 @@ pub async fn run(args: Args) -> Result<()> {
         site.revert(&format!("{keys} keys from the history"), &format!("k/ --to-revision {revision}"))?;
         ensure!(site.count("k/").await? == keys, "keys are missing");
     }
-    namespace(&args).await
+    revert_namespace(&args).await?;
+    find_deletion(&args).await
 }
 
-async fn namespace(args: &Args) -> Result<()> {
+async fn revert_namespace(args: &Args) -> Result<()> {
+    let (site, before) = delete_namespace(args).await?;
+    let what = format!("a namespace from a backup of {} pods", args.pods);
+    site.revert(&what, &format!("--kubernetes-namespace ns0 --to-revision {before}"))?;
+    ensure!(site.count("/registry/configmaps/").await? == CONFIG_MAPS, "objects are missing");
+    Ok(())
+}
+
+/// The first command makes the member replay its backup, and the others use the result.
+async fn find_deletion(args: &Args) -> Result<()> {
+    let (site, before) = delete_namespace(args).await?;
+    let what = format!("deletions from a backup of {} pods", args.pods);
+    site.run(&what, "history /registry/ --prefix --deletions --since @1")?;
+    site.run("then a list of changes", "history /registry/ --prefix --since @1")?;
+    site.run("then a namespace's pods", &format!("get /registry/pods/ns0/ --prefix --rev {before} --from-backup"))
+}
+
+/// Returns a member whose history no longer has the namespace, and the last revision with it.
+async fn delete_namespace(args: &Args) -> Result<(Site, i64)> {
     // This takes so long that the member would close a connection that had sent nothing yet.
     let pods = ValuePool::pods(u64::MAX);
     let site = Site::start(args).await?;
@@ -67,10 +86,7 @@ async fn namespace(args: &Args) -> Result<()> {
     site.delete("/registry/pods/ns0/").await?;
     let revision = site.delete("/registry/namespaces/ns0").await?;
     site.connection.kv().compact(CompactionRequest { revision, physical: true }).await?;
-    let what = format!("a namespace from a backup of {} pods", args.pods);
-    site.revert(&what, &format!("--kubernetes-namespace ns0 --to-revision {before}"))?;
-    ensure!(site.count("/registry/configmaps/").await? == CONFIG_MAPS, "objects are missing");
-    Ok(())
+    Ok((site, before))
 }
 
 struct Site {
@@ -119,7 +135,11 @@ impl Site {
     }
 
     fn revert(&self, what: &str, arguments: &str) -> Result<()> {
-        let line = format!("--endpoints 127.0.0.1:{} revert --yes {arguments}", self.port);
+        self.run(what, &format!("revert --yes {arguments}"))
+    }
+
+    fn run(&self, what: &str, command: &str) -> Result<()> {
+        let line = format!("--endpoints 127.0.0.1:{} {command}", self.port);
         let (elapsed, peak_kib) = measure(&self.binary, self.dir.path(), &line)?;
         figure::report(QUORATE, what, &[Figure::time("duration", elapsed), Figure::size("peak RSS", peak_kib << 10)])
     }

@@ -148,6 +148,20 @@ pub const TABLES: &[Table] = &[
             ("Memory for each idle replica", "keyspaces", "idle: memory per replica"),
             ("Percent of a core for 100 idle replicas", "keyspaces", "idle: CPU per 100 replicas"),
             ("The same, with about five writes a second in each", "keyspaces", "light load: CPU per 100 replicas"),
+            (
+                "Until 1,000 keyspaces serve after all members were killed",
+                "restart",
+                "after killing all members: duration",
+            ),
+        ],
+    },
+    Table {
+        name: "overload",
+        columns: SINGLE,
+        rows: &[
+            ("Throughput", "overload", "three times that load: throughput"),
+            ("Accepted puts, p99", "overload", "three times that load: accepted p99"),
+            ("Rejected puts, p99", "overload", "three times that load: rejected p99"),
         ],
     },
     Table {
@@ -180,10 +194,12 @@ pub const TABLES: &[Table] = &[
             ("The same, after 0.5 GB of overwrites", "backup", "restore of round 1"),
             ("Revert of 100,000 deleted keys, from the history", "revert", "100000 keys from the history"),
             (
-                "Revert of a namespace, from a backup of 20,000 pods",
+                "Revert of a namespace, from a backup of 100,000 pods",
                 "revert",
-                "a namespace from a backup of 20000 pods",
+                "a namespace from a backup of 100000 pods",
             ),
+            ("`history` of all deletions, from that backup", "revert", "deletions from a backup of 100000 pods"),
+            ("The next `history` of that period", "revert", "then a list of changes"),
             ("Import of 300,000 CSV records of 250 bytes", "import", "csv import"),
             ("Export of those records", "import", "csv export"),
         ],
