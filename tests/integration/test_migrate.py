@@ -167,14 +167,16 @@ def fill(work):
 
 
 def count_keys(endpoints):
-    output = run(QUORATE, "--endpoints", endpoints, "get", "", "--prefix", "--count-only", "-w", "json").stdout
-    return json.loads(output)["count"]
+    output = run(QUORATE, "--endpoints", endpoints, "get", "", "--prefix", "--count-only", "-w", "fields").stdout
+    return int(re.search(r'"Count" : (\d+)', output)[1])
 
 
 def update(api, objects, name):
     """A resource version that the earlier store issued is still good for an update."""
     old = next(item for item in objects["/api/v1/configmaps"] if item["metadata"]["name"] == name)
-    new = api.call("PUT", f"{MAPS}/{name}", {**old, "data": {"text": "moved"}})
+    new = api.call(
+        "PUT", f"{MAPS}/{name}", {**old, "data": {"text": f"moved from {old['metadata']['resourceVersion']}"}}
+    )
     assert int(new["metadata"]["resourceVersion"]) > int(old["metadata"]["resourceVersion"])
 
 
@@ -193,8 +195,17 @@ def peak_lag(follower):
     return f"peak lag {revisions} revisions and {seconds} s"
 
 
+@pytest.fixture
+def report(capsys):
+    def show(text):
+        with capsys.disabled():
+            print(f"\n{text}")
+
+    return show
+
+
 @pytest.mark.tools(conda=["kubernetes-server=1.34.3"])
-def test_kube_apiserver_keeps_its_objects_and_resource_versions(etcd, daemons, work, capsys):
+def test_kube_apiserver_keeps_its_objects_and_resource_versions(etcd, daemons, work, report):
     api = ApiServer(daemons, work, ETCD)
     load = Load(api)
     load.wait(100)
@@ -221,12 +232,11 @@ def test_kube_apiserver_keeps_its_objects_and_resource_versions(etcd, daemons, w
     assert api.objects() == before
 
     update(api, before, "load-0-1")
-    with capsys.disabled():
-        print(f"\n{sum(map(len, before.values()))} objects: cutover {seconds:.1f} s, {peak_lag(follower)}")
+    report(f"{sum(map(len, before.values()))} objects: cutover {seconds:.1f} s, {peak_lag(follower)}")
 
 
 @pytest.mark.tools(conda=["kubernetes-server=1.34.3"])
-def test_kube_apiserver_moves_from_a_large_etcd_into_a_keyspace_and_back(etcd, daemons, work, capsys):
+def test_kube_apiserver_moves_from_a_large_etcd_into_a_keyspace_and_back(etcd, daemons, work, report):
     fill(work)
     api = ApiServer(daemons, work, ETCD)
     load = Load(api)
@@ -247,10 +257,11 @@ def test_kube_apiserver_moves_from_a_large_etcd_into_a_keyspace_and_back(etcd, d
     load.wait(50)
     load.stop()
     wait_for("a small lag", lambda: re.findall(r"lag \d+ \((\d+) s\)", follower.output())[-1] == "0", timeout=600)
-    source_writes = writes.stop()
+    report(f"etcd took {writes.stop()}")
     before = api.objects()
     api.daemon.kill()
     seconds = cut_over(follower, "--keyspace=kube")
+    report(f"{SOURCE_MEGABYTES} MB: verified in {copy_seconds:.0f} s, cutover {seconds:.1f} s, {peak_lag(follower)}")
     assert count_keys(ports[0]) == count_keys(ETCD) > SOURCE_MEGABYTES * 100
     etcd.kill()
     shutil.rmtree(work / "etcd")
@@ -262,8 +273,8 @@ def test_kube_apiserver_moves_from_a_large_etcd_into_a_keyspace_and_back(etcd, d
     before = api.objects()
     api.daemon.kill()
     keys = count_keys(ports[0])
-    cluster.cli("--keyspace=kube", "snapshot", "save", work / "backup.db")
-    neighbour_writes = neighbour.stop()
+    run(QUORATE, "--endpoints", cluster.endpoints[0], "--keyspace=kube", "snapshot", "save", work / "backup.db")
+    report(f"another keyspace took {neighbour.stop()}")
     tool = shutil.which("etcdutl") or "etcdctl"
     run(tool, "snapshot", "restore", work / "backup.db", "--data-dir", work / "etcd-again")
     start_etcd(daemons, work / "etcd-again")
@@ -271,12 +282,9 @@ def test_kube_apiserver_moves_from_a_large_etcd_into_a_keyspace_and_back(etcd, d
     api = ApiServer(daemons, work, ETCD)
     assert api.objects() == before
     update(api, before, "load-0-1")
-    with capsys.disabled():
-        print(f"\n{SOURCE_MEGABYTES} MB: verified in {copy_seconds:.0f} s, cutover {seconds:.1f} s, {peak_lag(follower)}")
-        print(f"etcd took {source_writes}\nanother keyspace took {neighbour_writes}")
 
 
-def test_lag_under_a_write_benchmark(etcd, daemons, work, capsys):
+def test_lag_under_a_write_benchmark(etcd, daemons, work, report):
     Cluster(daemons, work)
     follower = daemons.start("migrate", *MIGRATE)
     wait_for("the verification", lambda: "Verified all" in follower.output())
@@ -285,5 +293,4 @@ def test_lag_under_a_write_benchmark(etcd, daemons, work, capsys):
     throughput = re.search(r"\d+ writes/s", benchmark.stdout)
     assert throughput, benchmark
     seconds = cut_over(follower)
-    with capsys.disabled():
-        print(f"\n{throughput[0]}: cutover {seconds:.1f} s, {peak_lag(follower)}")
+    report(f"{throughput[0]}: cutover {seconds:.1f} s, {peak_lag(follower)}")

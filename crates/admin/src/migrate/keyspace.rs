@@ -3,6 +3,8 @@
 //! A restore creates a keyspace. One that already has the name is replaced only once the snapshot has been loaded, and
 //! only if its revision has not changed, so no other client's write is lost.
 
+use std::sync::Arc;
+
 use quorate_client::{Client, ConnectOptions, Error as ClientError, RestoreOptions};
 use quorate_proto::etcdserverpb::ResponseHeader;
 use rand::distr::{Alphanumeric, SampleString as _};
@@ -13,7 +15,7 @@ use super::error::{Error, Result};
 use super::preflight::{self, Transfer};
 use super::spool::Spool;
 use super::{Migrator, control, leases};
-use crate::report::Unit;
+use crate::report::{Silent, Unit};
 
 const PASSWORD_CHARS: usize = 24;
 
@@ -54,9 +56,9 @@ impl Keyspace {
             Administrator { needs_root: admin.needs_root || Accounts::read(&target).await?.is_enabled(), ..admin };
         control::lock(&target).await?;
         let replaces = Some((header.cluster_id, header.revision));
-        // It fails once the keyspace has been replaced.
+        // It times out while the keyspace is being replaced, and fails afterwards.
         let hold_lock = async {
-            let _ = control::hold_lock(&target).await;
+            let _ = control::hold_lock(&Cluster { reporter: Arc::new(Silent), ..target.clone() }).await;
             std::future::pending().await
         };
         let restored = tokio::select! {
