@@ -128,6 +128,7 @@ async fn check_warnings(plane: &ControlPlane, time: &str) {
         plane.wait_until_gone(path).await;
     }
     shop::define(plane, "Gadget", "gadgets", "v1").await;
+    shop::wait_until_gadgets_are_collected(plane).await;
     plane.delete(RIVAL);
     plane.revert(&format!("--exact /registry/clusterroles/shop --to-time {time} --yes")).unwrap();
 }

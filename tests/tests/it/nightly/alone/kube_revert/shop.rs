@@ -45,6 +45,14 @@ pub async fn define(plane: &ControlPlane, kind: &str, plural: &str, version: &st
     plane.wait_for(&format!("/apis/example.org/{version}/{plural}"), |_| true).await;
 }
 
+/// Until the garbage collector watches a kind, it deletes those of its restored objects that have owners and dependants.
+pub async fn wait_until_gadgets_are_collected(plane: &ControlPlane) {
+    let path = "/apis/example.org/v1/namespaces/default/gadgets/orphan";
+    let owner = json!({ "apiVersion": "v1", "kind": "ConfigMap", "metadata": { "name": "none", "uid": "none" } });
+    plane.create(path, json!({ "apiVersion": "example.org/v1", "kind": "Gadget", "metadata": owned_by(&owner) }));
+    plane.wait_until_gone(path).await;
+}
+
 pub fn service() -> Value {
     let ports = json!([{ "port": 80, "nodePort": 30080 }]);
     json!({ "spec": { "type": "NodePort", "clusterIP": "10.0.0.80", "selector": { "app": "web" }, "ports": ports } })
