@@ -52,14 +52,16 @@ function changeList(first, page, hasBackup, signal) {
     const after = known.known_after_revision ?? "1";
     const hasOlder = after !== "1" && hasBackup && !(isInBackup && after === request.revision);
     const since = known.known_since_seconds ? `, at ${dateTime(Number(known.known_since_seconds) * 1000)}` : "";
-    const end = after === "1" ? "There are no earlier changes." : `This list begins after revision ${count(after)}${since}.`;
+    const end =
+      after === "1" ? "There are no earlier changes." : `This list begins after revision ${count(after)}${since}.`;
     fill(note, !next && end, !next && after !== "1" && " Older changes have been compacted.");
     fill(more, next ? "Show older changes" : "Read older changes from the backup");
     more.hidden = !next && !hasOlder;
     isInBackup ||= !next;
     request.revision = next ?? after;
   };
-  const read = async () => (isInBackup ? readBackup(request, note, signal) : call("quorate/changes", request, { signal }));
+  const read = async () =>
+    isInBackup ? readBackup(request, note, signal) : call("quorate/changes", request, { signal });
   more.addEventListener(
     "click",
     action(problems, async () => show(await read())),
