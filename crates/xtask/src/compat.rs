@@ -13,7 +13,7 @@ use crate::{dependency_cache, files, test, tools};
 /// The commit of version 0.1.0, which the benchmarks compare with.
 const FIRST_RELEASE: &str = "d516861";
 
-/// The commit of the latest release that has a lower version number, which the tests of packages upgrade from.
+/// The commit of version 0.2.0, which the tests of packages upgrade from.
 const PREVIOUS_VERSION: &str = "e691c067";
 
 /// The commit of the latest release.

@@ -44,6 +44,7 @@ mod nightly;
 mod old_data;
 mod old_keyspaces;
 mod old_markers;
+mod old_members;
 mod old_recovery;
 mod old_setup;
 mod proxy;
