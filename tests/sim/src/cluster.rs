@@ -16,6 +16,7 @@ const TICK: Duration = Duration::from_millis(5);
 /// Several ticks, so that a script can act while a message is in flight.
 pub const LINK_DELAY_MS: u64 = 15;
 /// In simulated time.
+#[cfg(test)]
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub struct Cluster {
@@ -64,22 +65,29 @@ impl Cluster {
         self.machines[member].start(self.now);
     }
 
+    #[cfg(test)]
     #[track_caller]
     pub fn run_until(&mut self, what: &str, mut done: impl FnMut(&mut Self) -> bool) {
         let deadline = self.now + TIMEOUT;
         while !done(self) {
             assert!(self.now < deadline, "timed out waiting for {what}; failures: {:?}", self.failures());
-            crate::determinism::set_clock(self.now);
-            for machine in &mut self.machines {
-                tracing::error_span!("machine", index = machine.index).in_scope(|| machine.tick(self.now, TICK));
-            }
-            self.now += TICK;
+            self.tick();
         }
+    }
+
+    fn tick(&mut self) {
+        crate::determinism::set_clock(self.now);
+        for machine in &mut self.machines {
+            tracing::error_span!("machine", index = machine.index).in_scope(|| machine.tick(self.now, TICK));
+        }
+        self.now += TICK;
     }
 
     pub fn run_for(&mut self, length: Duration) {
         let end = self.now + length;
-        self.run_until("time to pass", |cluster| cluster.now >= end);
+        while self.now < end {
+            self.tick();
+        }
     }
 
     /// Why each member stopped, if it did.
