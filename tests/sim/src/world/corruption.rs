@@ -14,6 +14,9 @@ use std::time::Duration;
 const SECTOR: usize = SECTOR_BYTES as usize;
 const PAGE: usize = 4096;
 
+/// A value begins with `c`, its client and a counter, as in `c2.117`. Dots pad a large one.
+const VALUE_ID_BYTES_MAX: usize = 12;
+
 /// An engine that receives writes flushes within this time.
 const FLUSH_TIME: Duration = Duration::from_millis(1200);
 
@@ -166,16 +169,13 @@ fn corrupt_file(disk: &FaultDisk, file: &Path, kind: Corruption, selector: u64, 
     let mut offsets = in_use(&content, SECTOR);
     offsets.retain(|at| !values_only || is_padding(&content, *at));
     match (kind, pick(&offsets, selector)) {
+        (Corruption::BitFlip, _) | (_, None) if values_only => {
+            let copies = copies_of_a_value(&content, selector)?;
+            copies.iter().for_each(|at| disk.flip_bit(file, *at as u64 * 8));
+            Some(format!("flipped a bit of the value at {copies:?}"))
+        }
         (Corruption::BitFlip, _) | (_, None) => {
-            let bit = if values_only {
-                let is_value =
-                    |w: &[u8]| w[0] == b'c' && w[1].is_ascii_digit() && (w[2] == b'.' || w[2].is_ascii_digit());
-                let values: Vec<usize> =
-                    (0..content.len().saturating_sub(2)).filter(|at| is_value(&content[*at..at + 3])).collect();
-                pick(&values, selector)? as u64 * 8
-            } else {
-                pick(&offsets, selector)? as u64 * 8 + (selector >> 20) % (SECTOR_BYTES * 8)
-            };
+            let bit = pick(&offsets, selector)? as u64 * 8 + (selector >> 20) % (SECTOR_BYTES * 8);
             disk.flip_bit(file, bit);
             Some(format!("flipped bit {bit}"))
         }
@@ -189,6 +189,18 @@ fn corrupt_file(disk: &FaultDisk, file: &Path, kind: Corruption, selector: u64, 
             Some(format!("copied the sector at {from} to {at}"))
         }
     }
+}
+
+/// The offsets of all copies of one client's value. The engine copies pages on write, so most are in free pages.
+fn copies_of_a_value(content: &[u8], selector: u64) -> Option<Vec<usize>> {
+    let is_number = |byte: &u8| byte.is_ascii_digit() || *byte == b'.';
+    let is_value = |start: &[u8]| start[0] == b'c' && start[1].is_ascii_digit() && is_number(&start[2]);
+    let mut values: Vec<usize> =
+        content.windows(3).enumerate().filter(|(_, start)| is_value(start)).map(|(at, _)| at).collect();
+    let text = |at: usize| content[at + 1..].iter().take(VALUE_ID_BYTES_MAX).take_while(|byte| is_number(byte));
+    let chosen = pick(&values, selector)?;
+    values.retain(|at| text(*at).eq(text(chosen)));
+    Some(values)
 }
 
 /// Offsets of the `size`-byte blocks that are not all zeros.
