@@ -557,6 +557,11 @@ impl Plan {
         if !load.deletes_all && root.fork("search").chance(200) {
             load.register_clients = 3;
         }
+        let length = if self_rebuild {
+            add_late_corruption(&mut root.fork("late rot"), members, length, &mut faults)
+        } else {
+            length
+        };
         let length = add_long_leader_pause(&mut root.fork("long pause"), length, &mut faults, &mut load);
         faults.sort_by_key(|(at, _)| *at);
         Plan {
@@ -755,6 +760,23 @@ fn add_leader_isolation(
     faults.retain(|(at, _)| !quiet.contains(at));
     faults.push((begin, Fault::IsolateLeader { clients: false, length: isolation }));
     load.lease_clients = load.lease_clients.max(3);
+}
+
+/// In some runs, corrupts a running member after the other faults, beside which that is rarely allowed. Returns the new
+/// run length.
+fn add_late_corruption(
+    random: &mut Random,
+    members: usize,
+    length: Duration,
+    faults: &mut Vec<(Duration, Fault)>,
+) -> Duration {
+    if !random.chance(300) {
+        return length;
+    }
+    let machine = random.below(members as u64) as usize;
+    let fault = Fault::Corruption { machine, kind: Corruption::BitFlip, selector: random.number(), live: true };
+    faults.push((length + Duration::from_secs(5), fault));
+    length + Duration::from_secs(8)
 }
 
 /// In a few runs, suspends the leader for longer than any timeout. Returns the new run length.

@@ -14,9 +14,6 @@ use std::time::Duration;
 const SECTOR: usize = SECTOR_BYTES as usize;
 const PAGE: usize = 4096;
 
-/// A value begins with `c`, its client and a counter, as in `c2.117`. Dots pad a large one.
-const VALUE_ID_BYTES_MAX: usize = 12;
-
 /// An engine that receives writes flushes within this time.
 const FLUSH_TIME: Duration = Duration::from_millis(1200);
 
@@ -170,9 +167,12 @@ fn corrupt_file(disk: &FaultDisk, file: &Path, kind: Corruption, selector: u64, 
     offsets.retain(|at| !values_only || is_padding(&content, *at));
     match (kind, pick(&offsets, selector)) {
         (Corruption::BitFlip, _) | (_, None) if values_only => {
-            let copies = copies_of_a_value(&content, selector)?;
-            copies.iter().for_each(|at| disk.flip_bit(file, *at as u64 * 8));
-            Some(format!("flipped a bit of the value at {copies:?}"))
+            let mut values = value_offsets(&content);
+            let one = pick(&values, selector)?;
+            // One value is mostly in a free page, or is never read again.
+            values.retain(|at| *at == one || (selector >> 20).is_multiple_of(2));
+            values.iter().for_each(|at| disk.flip_bit(file, *at as u64 * 8));
+            Some(format!("flipped a bit in {} values, including the one at {one},", values.len()))
         }
         (Corruption::BitFlip, _) | (_, None) => {
             let bit = pick(&offsets, selector)? as u64 * 8 + (selector >> 20) % (SECTOR_BYTES * 8);
@@ -191,16 +191,11 @@ fn corrupt_file(disk: &FaultDisk, file: &Path, kind: Corruption, selector: u64, 
     }
 }
 
-/// The offsets of all copies of one client's value. The engine copies pages on write, so most are in free pages.
-fn copies_of_a_value(content: &[u8], selector: u64) -> Option<Vec<usize>> {
-    let is_number = |byte: &u8| byte.is_ascii_digit() || *byte == b'.';
-    let is_value = |start: &[u8]| start[0] == b'c' && start[1].is_ascii_digit() && is_number(&start[2]);
-    let mut values: Vec<usize> =
-        content.windows(3).enumerate().filter(|(_, start)| is_value(start)).map(|(at, _)| at).collect();
-    let text = |at: usize| content[at + 1..].iter().take(VALUE_ID_BYTES_MAX).take_while(|byte| is_number(byte));
-    let chosen = pick(&values, selector)?;
-    values.retain(|at| text(*at).eq(text(chosen)));
-    Some(values)
+/// Where clients' values begin, such as `c2.117`.
+fn value_offsets(content: &[u8]) -> Vec<usize> {
+    let is_value =
+        |start: &[u8]| start[0] == b'c' && start[1].is_ascii_digit() && start[2] == b'.' && start[3].is_ascii_digit();
+    content.windows(4).enumerate().filter(|(_, start)| is_value(start)).map(|(at, _)| at).collect()
 }
 
 /// Offsets of the `size`-byte blocks that are not all zeros.
