@@ -79,8 +79,8 @@ mod slow {
         admin.run("keyspace create a");
         let run = |line: &str| admin.run(&format!("--keyspace a {line}"));
         let list = ["backup", "list", &url, "-w", "json"];
-        let has_bases = |said: String| said.matches("\"bases\"").count() == 2;
-        eventually("the first bases", async || admin.quorate.run(&list).is_ok_and(has_bases)).await;
+        let has_bases = |count| admin.quorate.run(&list).is_ok_and(|said| said.matches("\"bases\"").count() == count);
+        eventually("the first bases", async || has_bases(2)).await;
         let began = now_text();
         run("put config/a precious");
         run("put config/b/c 1");
@@ -125,6 +125,8 @@ mod slow {
 
         admin.run("keyspace delete a --yes");
         admin.run("keyspace undelete a --as b");
+        // The backup never has what is compacted before its first base.
+        eventually("the base of b", async || has_bases(3)).await;
         for line in ["put other 2", "put other 3", "compaction 8"] {
             admin.run(&format!("--keyspace b {line}"));
         }
