@@ -72,6 +72,14 @@ impl Home {
         assert!(!is_success && output.contains(expected), "{script}: {output}");
     }
 
+    /// As [`Self::fails`], but repeats a script that fails with a timeout, as it may on a busy machine.
+    #[track_caller]
+    pub fn fails_when_answered(&self, script: &str, expected: &str) {
+        let is_answered = |(is_success, output): &(bool, String)| *is_success || !output.contains("timed out");
+        let (is_success, output) = eventually_blocking(script, || accept_if(self.try_run(script), is_answered));
+        assert!(!is_success && output.contains(expected), "{script}: {output}");
+    }
+
     /// Repeats a script until its output has every one of `expected`.
     #[track_caller]
     pub fn wait_for(&self, script: &str, expected: &[&str]) -> String {

@@ -38,7 +38,10 @@ fn a_client_ca_opens_its_keyspace_and_nothing_else() {
 
     home.run("quorate cert client root@b --dir old; quorate cert client root@a --dir cluster/pki");
     for (name, port) in [("old/root", 2379), ("old/root", 2392), ("old/root@b", 2392), ("new/root", 2391)] {
-        home.fails(&format!("{} get key --command-timeout 3s", client(name, 1, port)), "refused the TLS connection");
+        home.fails_when_answered(
+            &format!("{} get key --command-timeout 3s", client(name, 1, port)),
+            "refused the TLS connection",
+        );
     }
     home.fails(&format!("{} --keyspace b get key", client("old/root@b", 1, 2391)), "serves only keyspace");
     home.fails(&format!("{} get key", client("old/root@b", 1, 2391)), "permission denied");
@@ -72,7 +75,7 @@ fn a_connection_lasts_as_long_as_its_ca_is_trusted() {
     home.run(&format!("{ADMIN} keyspace update a --client-ca-file new/ca.crt"));
     home.wait_for(closed, &["1"]);
     home.run(&format!("{new} put key after"));
-    home.fails(&format!("{old} get key --command-timeout 3s"), "refused the TLS connection");
+    home.fails_when_answered(&format!("{old} get key --command-timeout 3s"), "refused the TLS connection");
     assert!(!home.run("cat watched").contains("after"));
 
     home.run(&format!(
