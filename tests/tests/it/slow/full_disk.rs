@@ -318,6 +318,8 @@ async fn a_full_leader_rejects_forwarded_writes(engines: Engines) {
     let client = cluster.client((leader + 1) % 3);
     // Above its reserve, but too little to relieve the leader.
     cluster.fill_disk_leaving((leader + 2) % 3, 120 << 20);
+    // A member measures its disk after each flush. Until then, it would offer to relieve the leader.
+    cluster.wait_for_flushes().await;
     client.put("before", "1").await.expect("the disk has free space");
     cluster.fill_disk(leader);
     let value = crate::compression::incompressible(1_000_000);
