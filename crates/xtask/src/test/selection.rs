@@ -110,7 +110,8 @@ pub fn filters(args: &[String]) -> Option<Vec<&str>> {
 pub fn check_finds_all(programs: &[Program], junit: &str) -> Result<()> {
     let mut missed = Vec::new();
     for suite in junit.split("<testsuite name=\"").skip(1) {
-        let id = suite.split('"').next().unwrap_or_default();
+        // With `--stress-count`, the iteration follows an @.
+        let id = suite.split(['"', '@']).next().unwrap_or_default();
         let program = programs.iter().find(|program| program.id() == id);
         for name in suite.split("<testcase name=\"").skip(1).filter_map(|case| case.split('"').next()) {
             let finds = |program: &Program| name.split("::").chain([name]).all(|part| program.names.may_match(part));
