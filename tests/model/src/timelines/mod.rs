@@ -19,7 +19,7 @@
 //! One more follows from the format. `--keep` names the loser by its fork and its number of writes. An older copy of
 //! the loser that takes new writes up to that number thus goes to the trash too, without a second choice.
 //!
-//! The model also leaves out named keyspaces, catalog-only members, the archive, the limits on a history's length, and
+//! The model also leaves out the catalog, catalog-only members, the archive, the limits on a history's length, and
 //! promotions after a recovery. A watcher sees its peers and acts in one step.
 
 mod cluster;
@@ -27,6 +27,7 @@ mod disk;
 mod operator;
 mod promises;
 mod raft;
+mod tenants;
 #[cfg(test)]
 mod tests;
 mod walks;
@@ -60,8 +61,7 @@ struct Timelines {
     budget: Budget,
     /// What the operator may do first, second and so on.
     incidents: Vec<&'static [Incident]>,
-    /// Looks for an example of every decision, instead of checking the promises.
-    wants_examples: bool,
+    properties: fn() -> Vec<Property<Self>>,
 }
 
 impl Checkable for Timelines {}
@@ -146,6 +146,6 @@ impl Model for Timelines {
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        if self.wants_examples { promises::every_decision() } else { promises::always() }
+        (self.properties)()
     }
 }

@@ -19,7 +19,7 @@ pub const ONE_SIDE_GOES_ON: &str = "promise 4: two sides that serve both stop on
 pub const OLD_DISKS_AGREE: &str = "machines that all go back and start together have no rival";
 pub const LOGS_MATCH: &str = "an append neither mixes two logs nor overwrites an applied entry";
 
-type Promise = Property<Timelines>;
+pub type Promise = Property<Timelines>;
 
 pub fn always() -> Vec<Promise> {
     vec![
@@ -78,7 +78,7 @@ pub fn every_decision() -> Vec<Promise> {
     relations.into_iter().chain(courses).chain([trash]).collect()
 }
 
-fn pairs() -> impl Iterator<Item = (usize, usize)> {
+pub fn pairs() -> impl Iterator<Item = (usize, usize)> {
     (0..MEMBERS).flat_map(|a| (0..MEMBERS).map(move |b| (a, b))).filter(|(a, b)| a != b)
 }
 
@@ -139,7 +139,7 @@ fn only_active_rivals_stop_others(_: &Timelines, cluster: &Cluster) -> bool {
     })
 }
 
-fn serves(machine: &Machine) -> bool {
+pub fn serves(machine: &Machine) -> bool {
     machine.hold.is_none() && machine.has_leader
 }
 
@@ -149,7 +149,7 @@ fn is_ahead(own: &Machine, other: &Machine) -> bool {
 }
 
 /// Whether `own` may have a client's write that `other` lacks. A restore undoes writes on purpose, which counts too.
-fn may_be_written(cluster: &Cluster, own: &Machine, other: &Machine) -> bool {
+pub fn may_be_written(cluster: &Cluster, own: &Machine, other: &Machine) -> bool {
     cluster.facts.has_restored_backup || writes_in(&own.disk.entries) & !writes_in(other.disk.applied()) != 0
 }
 

@@ -9,7 +9,7 @@ use super::promises::{
     UNUSED_SIDE_STOPS_NONE,
 };
 use super::raft::Rules;
-use super::{Step, Timelines};
+use super::{Step, Timelines, promises, tenants};
 use crate::check::{assert_fails, assert_holds, is_deep};
 use stateright::Model;
 
@@ -21,7 +21,7 @@ type Bounds = [u8; 4];
 
 fn model(incidents: &[&'static [Incident]], [writes, elections, failures, copies]: Bounds) -> Timelines {
     let budget = Budget { writes, expiries: 0, elections, failures, copies, incidents: incidents.len() as u8 };
-    Timelines { rules: Rules::Timelines, budget, incidents: incidents.to_vec(), wants_examples: false }
+    Timelines { rules: Rules::Timelines, budget, incidents: incidents.to_vec(), properties: promises::always }
 }
 
 fn with_expiries(expiries: u8, model: Timelines) -> Timelines {
@@ -78,6 +78,14 @@ fn all_disks_go_back_to_different_moments() {
 }
 
 #[test]
+fn named_keyspaces_beside_the_default_one() {
+    let bounds = [if is_deep() { 2 } else { 1 }, 0, 0, 0];
+    let with = |properties| Timelines { properties, ..with_expiries(1, model(&[&[Force, Recover]], bounds)) };
+    assert_holds(with(tenants::always));
+    assert_fails(with(tenants::without_their_activity), tenants::USED_TENANT_GOES_ON, "without their activity");
+}
+
+#[test]
 fn long_sequences_of_mistakes() {
     let sequences: [&[&[Incident]]; 5] = [
         &[RECOVERIES],
@@ -116,7 +124,10 @@ fn new_writes_on_an_older_copy_of_a_loser_go_to_the_trash() {
 
 #[test]
 fn every_decision_is_reached() {
-    assert_holds(Timelines { wants_examples: true, ..model(&[&[Force], &[Force, Keep, Drill]], [2, 0, 0, 0]) });
+    assert_holds(Timelines {
+        properties: promises::every_decision,
+        ..model(&[&[Force], &[Force, Keep, Drill]], [2, 0, 0, 0])
+    });
 }
 
 #[test]
