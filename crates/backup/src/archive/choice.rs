@@ -4,7 +4,7 @@
 
 use super::summary::{Timeline, Window};
 use super::target::Target;
-use crate::catalog::{Catalog, Span};
+use crate::catalog::{Catalog, Span, branch};
 use crate::format::Cause;
 use quorate_core::Revision;
 
@@ -63,9 +63,9 @@ fn span_with(catalog: &Catalog, target: Target) -> Option<Span> {
 fn is_rival(catalogs: &[Catalog], (chosen, span): (&Catalog, &Span), other: &Catalog, target: Target) -> bool {
     if other.bases.is_empty() {
         // Nothing shows how far it has come.
-        return target == Target::Latest && !chosen.succeeds(other);
+        return target == Target::Latest && !with_branch_points(catalogs, chosen).any(|later| later.succeeds(other));
     }
-    let is_replaced = replaces(catalogs, chosen, other);
+    let is_replaced = with_branch_points(catalogs, chosen).any(|later| replaces(catalogs, later, other));
     let started_empty = with_predecessors(catalogs, chosen)
         .any(|catalog| catalog.origin.is_some_and(|origin| origin.cause == Cause::Created));
     let may_descend = if chosen.is_of_same_cluster(other) { is_replaced } else { !started_empty };
@@ -97,6 +97,16 @@ pub(super) fn replaces(catalogs: &[Catalog], later: &Catalog, earlier: &Catalog)
     let last_write_ms = later_writes.map(|(segment, _)| segment.time_ms).max();
     let is_settled = last_write_ms.is_none_or(|time_ms| recoveries.iter().any(|origin| origin.time_ms > time_ms));
     later.succeeds(earlier) && is_settled
+}
+
+/// A timeline, and those from which its history [diverged](Cause::Diverged). It shares the predecessors of each.
+fn with_branch_points<'a>(catalogs: &'a [Catalog], last: &'a Catalog) -> impl Iterator<Item = &'a Catalog> {
+    std::iter::successors(Some(last), |later| {
+        let own = || catalogs.iter().filter(|catalog| catalog.is_of_same_cluster(later));
+        let find = |stamp| own().find(|catalog| catalog.home.timeline().stamp() == stamp);
+        let parent = find(find(branch(later.origin))?.origin?.parent)?;
+        (parent.home.timeline() < later.home.timeline()).then_some(parent)
+    })
 }
 
 fn with_predecessors<'a>(catalogs: &'a [Catalog], last: &'a Catalog) -> impl Iterator<Item = &'a Catalog> {

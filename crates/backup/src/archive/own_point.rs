@@ -121,8 +121,9 @@ fn missed(histories: &[&Catalog], target: Target) -> Missed {
     let shown: Vec<_> = windows.iter().rev().map(Window::to_string).collect();
     Missed {
         reason: format!(
-            "the backup does not have it either; since this keyspace was created or restored, it covers {}. Any other \
-             history in `quorate backup list` needs `quorate keyspace restore`",
+            "the backup does not have it either; since this keyspace was created, restored or undeleted, it covers \
+             {}. Points before an undelete can be read too. Any other history in `quorate backup list` needs \
+             `quorate keyspace restore`",
             shown.join(" and ")
         ),
         may_arrive: !target.precedes(end_ms, end.revision),

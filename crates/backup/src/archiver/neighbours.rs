@@ -63,6 +63,7 @@ async fn search(context: &Context, own: TimelineId) -> Result<Vec<(TimelineId, R
     let own_origin = origin(location, own).await?;
     let mut own_members = members(location, own).await?;
     let mut own_origins = Vec::from_iter(own_origin);
+    let mut oldest_ancestor = own_origin;
     let mut found = Vec::new();
     let mut strangers = Vec::new();
     // Newest first, so that the members of each predecessor lead to the one before it.
@@ -82,7 +83,13 @@ async fn search(context: &Context, own: TimelineId) -> Result<Vec<(TimelineId, R
             own_origins.iter().find(|origin| origin.cause == Cause::Recovered && origin.parent == other.stamp());
         let recovery = recovery.zip(kept_revisions.get(&other_origin.map_or(0, |origin| origin.fork)));
         let has_more = recovery.is_some_and(|(origin, kept)| origin.parent_revision > *kept);
-        if has_more || branch(other_origin) != branch(own_origin) {
+        let child = oldest_ancestor.filter(|origin| origin.parent == other.stamp());
+        if child.is_some() {
+            oldest_ancestor = other_origin;
+        }
+        // Two branches share the timelines before the one in which they parted.
+        let is_shared = child.is_some_and(|origin| origin.cause != Cause::Diverged);
+        if has_more || branch(other_origin) != branch(own_origin) && !is_shared {
             found.push((other, Relation::Rival));
         } else if recovery.is_some()
             && let Some((_, listed)) = newest_catalog_version(location, other).await?

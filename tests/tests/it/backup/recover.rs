@@ -106,6 +106,39 @@ mod slow {
         }
     }
 
+    /// The keyspaces have other leaders than the default one, which alone learns of the new timeline at once.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_timeline_from_before_a_recovery_gets_no_write_from_after_it() {
+        let Some(archive) = Archive::new() else { return };
+        let mut cluster = archive.start_encrypted(4).await;
+        let cli = archive.cli(&cluster);
+        let mut names = vec!["a", "b", "c", "d"];
+        names.iter().for_each(|name| drop(cli.run(&format!("keyspace create {name} --replicas 1"))));
+        archive.write_all(&cluster, &names, "old").await;
+        let holder = |name: &str| cli.json(&format!("keyspace status {name}")).to_string();
+        names.retain(|name| ["\"m0\"", "\"m1\""].iter().any(|survivor| holder(name).contains(survivor)));
+        [2, 3].into_iter().for_each(|member| cluster.kill9(member));
+        archive.wait_for_plan(&cluster).await;
+        archive.recover(&cluster, &["--yes"], true, "Keyspace default recovered");
+        // A survivor must have heard of the recovery.
+        for survivor in cluster.running() {
+            eventually("the recovered data", async || {
+                cluster.client(survivor).get("k", true).await.is_ok_and(|(revision, _)| revision > 1)
+            })
+            .await;
+        }
+        eventually("the new timeline", async || archive.timelines().len() == 2).await;
+        archive.write_all(&cluster, &names, "new").await;
+        let earlier = archive.timelines().remove(0);
+        let windows = earlier["keyspaces"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .flat_map(|keyspace| keyspace["windows"].as_array().unwrap());
+        let ends: Vec<_> = windows.map(|window| window["end"]["revision"].as_i64().unwrap()).collect();
+        assert_eq!(ends, [2; 4], "{earlier}");
+    }
+
     #[tokio::test(flavor = "multi_thread")]
     async fn a_stale_survivor_gets_the_archived_writes_and_the_others_follow_it() {
         const ALL: [&str; 3] = ["default", "wide", "single"];

@@ -104,6 +104,20 @@ async fn a_restore_asks_which_of_two_recoveries_is_meant() {
 }
 
 /// Reverts the only member after a write to `keyspace`, which then overtakes its lost history.
+async fn revert_a_write(archive: &Archive, cluster: &mut Cluster, keyspace: &str) {
+    let image = archive.dir.path().join("image");
+    cluster.stop(0);
+    copy_directory(&cluster.data_dir(0), &image);
+    cluster.cont(0);
+    write(cluster, keyspace, "lost").await;
+    cluster.terminate(0).await;
+    std::fs::remove_dir_all(cluster.data_dir(0)).unwrap();
+    copy_directory(&image, &cluster.data_dir(0));
+    cluster.restart(0);
+    write(cluster, keyspace, "reverted").await;
+    write(cluster, keyspace, "reverted").await;
+}
+
 async fn revert_after_a_write_to(keyspace: &str) {
     let Some(archive) = Archive::new() else { return };
     let key = archive.key_flag();
@@ -111,18 +125,7 @@ async fn revert_after_a_write_to(keyspace: &str) {
     connect(&cluster, "default").await.keyspace_create("a", KeyspaceOptions::new(), None).await.unwrap();
     archive.wait_for_keyspace("a", write(&cluster, "a", "before").await).await;
     archive.wait_for(put(&cluster, "k", "before").await).await;
-    let image = archive.dir.path().join("image");
-    cluster.stop(0);
-    copy_directory(&cluster.data_dir(0), &image);
-    cluster.cont(0);
-    write(&cluster, keyspace, "lost").await;
-    cluster.terminate(0).await;
-    std::fs::remove_dir_all(cluster.data_dir(0)).unwrap();
-    copy_directory(&image, &cluster.data_dir(0));
-    cluster.restart(0);
-
-    write(&cluster, keyspace, "reverted").await;
-    write(&cluster, keyspace, "reverted").await;
+    revert_a_write(&archive, &mut cluster, keyspace).await;
     let [before, _] = archive.two_timelines().await;
     archive.wait_for_keyspace("a", if keyspace == "a" { 4 } else { 2 }).await;
     archive.wait_for(if keyspace == "a" { 2 } else { 4 }).await;
@@ -144,6 +147,22 @@ mod slow {
     #[tokio::test(flavor = "multi_thread")]
     async fn a_reverted_named_keyspace_forks_the_timeline_too() {
         revert_after_a_write_to("a").await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_timeline_from_before_a_recovery_is_no_rival_of_a_reverted_cluster() {
+        let Some(archive) = Archive::new() else { return };
+        let mut cluster = Cluster::start(archive.spec(1)).await.unwrap();
+        archive.wait_for(put(&cluster, "k", "first").await).await;
+        cluster.terminate(0).await;
+        cluster.restart_with(0, &["--force-new-cluster"]);
+        archive.wait_for(put(&cluster, "k", "recovered").await).await;
+        let [_, recovered] = archive.two_timelines().await;
+        revert_a_write(&archive, &mut cluster, "default").await;
+        archive.wait_for(5).await;
+        assert!(archive.rejected_restore(&[]).contains(ASKS));
+        archive.retire_to_end_warning(&cluster, &recovered, DIVERGED).await;
+        assert!(archive.restore_report(&[]).contains("to revision 5\n"));
     }
 
     #[tokio::test(flavor = "multi_thread")]

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 /// How long a keyspace waits for the fork. The default keyspace may have no leader, or one that runs an earlier
 /// version, and a second track in the same timeline is better than no backup.
-const FORK_TIMEOUT: Duration = Duration::from_mins(1);
+pub(super) const FORK_TIMEOUT: Duration = Duration::from_mins(1);
 /// The least time between two requests. Two histories whose writers both follow each fork would otherwise never stop.
 const REQUEST_INTERVAL: Duration = Duration::from_mins(10);
 

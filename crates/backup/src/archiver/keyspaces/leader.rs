@@ -12,6 +12,7 @@ use super::super::resume::{find_break, own_timeline, was_recovered, was_recovere
 use super::super::status::Task;
 use super::super::tip::is_foreign;
 use super::catalog;
+use super::fork::FORK_TIMEOUT;
 use super::packs::PackWriter;
 use super::replicas::{Ledger, Replicas};
 use super::stream::{Stream, Tail};
@@ -52,6 +53,10 @@ pub(super) struct Leader<'a> {
 /// What belongs to one timeline.
 struct Session {
     timeline: TimelineId,
+    /// The default keyspace's latest recovery when the timeline began. `None` if an earlier version began it.
+    fork: Option<u64>,
+    /// When this member noticed a later one.
+    superseded: Option<Instant>,
     packs: PackWriter,
     /// The newest marks of all members, as of `heads_read`.
     known: BTreeMap<GroupId, Mark>,
@@ -95,8 +100,8 @@ impl<'a> Leader<'a> {
     }
 
     async fn upload(&mut self, streams: &[Arc<Stream>], is_last: bool) -> Result<bool> {
-        let is_outdated = |session: &Session| session.is_outdated(self.replicas.context, streams);
-        if self.session.as_ref().is_none_or(is_outdated) || has_passed(REFRESH_INTERVAL, self.timeline_checked) {
+        let is_outdated = |session: &mut Session| session.is_outdated(self.replicas.context, streams);
+        if self.session.as_mut().is_none_or(is_outdated) || has_passed(REFRESH_INTERVAL, self.timeline_checked) {
             self.find_timeline(streams).await?;
         }
         let replicas = &*self.replicas;
@@ -111,6 +116,11 @@ impl<'a> Leader<'a> {
                 replicas.context.location.url()
             )));
         };
+        if session.awaits_successor(replicas.context) {
+            replicas.ledger.lock().may_upload = false;
+            let unfinished = || BackupError::Missing("the recovered cluster has yet to begin its timeline".into());
+            return if is_last { Err(unfinished()) } else { Ok(true) };
+        }
         let is_new =
             |stream: &Stream| stream.leads() && stream.tail().is_none() && !stream.awaits_fork(session.timeline);
         let new_leaders: Vec<_> = streams.iter().filter(|stream| is_new(stream)).collect();
@@ -156,7 +166,8 @@ impl<'a> Leader<'a> {
             {
                 streams.iter().for_each(|stream| *stream.tail.lock() = None);
                 *self.replicas.ledger.lock() = Ledger { timeline: Some(timeline), ..Ledger::default() };
-                self.session = Some(Session::new(context, timeline));
+                let fork = newest.and_then(|tail| tail.origin).map(|origin| origin.fork);
+                self.session = Some(Session::new(context, timeline, fork));
                 self.timeline_checked = None;
             }
             // Otherwise the newest directory is still being filled, or is another cluster's. Look again next time.
@@ -175,9 +186,11 @@ impl<'a> Leader<'a> {
 }
 
 impl Session {
-    fn new(context: &Context, timeline: TimelineId) -> Self {
+    fn new(context: &Context, timeline: TimelineId, fork: Option<u64>) -> Self {
         Self {
             timeline,
+            fork,
+            superseded: None,
             packs: PackWriter::new(context.location.clone(), timeline),
             known: BTreeMap::new(),
             heads_read: None,
@@ -190,9 +203,17 @@ impl Session {
     }
 
     /// Whether this member knows that the default keyspace has left the timeline, or is about to.
-    fn is_outdated(&self, context: &Context, streams: &[Arc<Stream>]) -> bool {
+    fn is_outdated(&mut self, context: &Context, streams: &[Arc<Stream>]) -> bool {
         let has_moved = context.expected.lock().as_ref().is_some_and(|expected| expected.timeline > self.timeline);
-        has_moved || streams.iter().any(|stream| stream.awaits_fork(self.timeline))
+        has_moved || self.awaits_successor(context) || streams.iter().any(|stream| stream.awaits_fork(self.timeline))
+    }
+
+    /// Whether the default keyspace has just been recovered. This timeline must then keep what the recovery left out, and
+    /// a recovered keyspace would hide that from a restore.
+    fn awaits_successor(&mut self, context: &Context) -> bool {
+        let is_superseded = |fork| context.source.ancestry().is_ok_and(|ancestry| ancestry.fork != fork);
+        self.fork.is_some_and(is_superseded)
+            && self.superseded.get_or_insert_with(Instant::now).elapsed() < FORK_TIMEOUT
     }
 
     /// Whether there is a head in this member's name that it does not remember writing, as a copy of it would leave.
