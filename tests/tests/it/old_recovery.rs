@@ -101,3 +101,24 @@ async fn the_trash_times_exports_and_archive_of_a_recovered_member_keep_their_me
     let Some(restored) = Cluster::start_on(ClusterSpec::new(1), restore).await else { return };
     assert_contents(&Cli { endpoint: restored.endpoint(0), ..cli });
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_declared_copy_and_its_renamed_trash_keep_their_meaning() {
+    const FIXTURE: &str = "copied-1";
+    let Some(quorate) = Quorate::find() else { return };
+    let files = quorate_testkit::scratch_dir().expect("a directory");
+    unpack(FIXTURE, files.path());
+    let path = |name: &str| files.path().join(name).display().to_string();
+    let archive = format!("file://{}", path("archive"));
+    let restored = quorate.run(&["backup", "restore", &archive, "--data-dir", &path("restored")]).expect("a restore");
+    assert!(restored.contains("to revision 2\n"), "the copy's timeline is later, but is not meant: {restored}");
+
+    let adopt = |cluster: &Cluster, member: usize| {
+        std::fs::rename(path("member"), cluster.data_dir(member)).expect("the data directory");
+    };
+    let Some(cluster) = Cluster::start_on(spec(FIXTURE, Engines::Redb), adopt).await else { return };
+    let cli = Cli { quorate, endpoint: cluster.endpoint(0) };
+    assert_eq!(cli.run("get side --print-value-only"), "copy\n");
+    cli.run("keyspace undelete gone");
+    assert_eq!(cli.run("--keyspace gone get k --print-value-only"), "kept\n");
+}
