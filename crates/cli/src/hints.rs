@@ -45,7 +45,7 @@ pub fn for_error(message: &str, context: &Context) -> Option<String> {
             EndpointSource::Context(_) => "check the context's certificates with `quorate context show`",
             EndpointSource::Default | EndpointSource::Given => {
                 "a cluster with mutual TLS needs --cacert, --cert and --key. If you have saved them with `quorate \
-                 context`, add --context NAME"
+                 context`, add --context NAME. A context applies only to its own endpoints"
             }
         }
     } else if has("is not signed by a CA that it trusts") {

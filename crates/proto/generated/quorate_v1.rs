@@ -1333,6 +1333,9 @@ pub struct RevisionChanges {
     /// What was put, if the request was for one key.
     #[prost(message, optional, tag = "7")]
     pub kv: ::core::option::Option<crate::mvccpb::KeyValue>,
+    /// Whether the revision has deletions, and both of those keys had a lease before it.
+    #[prost(bool, tag = "8")]
+    pub was_leased: bool,
 }
 /// Requests a read at a point in the backup. Without a read, it only replays the backup and finds the revision.
 #[non_exhaustive]

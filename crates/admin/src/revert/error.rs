@@ -19,7 +19,10 @@ pub enum Error {
     #[error("the keyspace has been replaced by another of the same name since the preview began")]
     Replaced,
     /// The keyspace is not the one that [`Revert::cluster_id`](super::Revert::cluster_id) names.
-    #[error("this revert is meant for cluster {expected:x}, but the endpoints and keyspace lead to cluster {found:x}")]
+    #[error(
+        "this revert is meant for cluster {expected:x}, but the endpoints and keyspace lead to cluster {found:x}; if \
+             they are right, an undelete or a restore has changed the ID"
+    )]
     OtherCluster {
         /// The caller's ID.
         expected: u64,

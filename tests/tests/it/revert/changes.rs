@@ -58,6 +58,17 @@ async fn a_prefix_lists_one_line_for_each_revision_and_says_where_the_past_begin
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_hint_passes_over_released_locks() {
+    let Some((_cluster, cli, _)) = start(ClusterSpec::new(1)).await else { return };
+    assert!(cli.notes("history c/ --prefix --deletions").contains("Keyspace default has no such changes"));
+    for line in ["put c/real v", "del c/real", "lock c/job true", "lock c/job true"] {
+        cli.run(line);
+    }
+    assert_eq!(lines(&cli, "c/ --prefix --deletions").len(), 3);
+    assert!(cli.notes("history c/ --prefix --deletions").contains("quorate revert c/real --exact"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn more_revisions_than_a_page_holds_are_all_listed() {
     let Some((_cluster, cli, db)) = start(ClusterSpec::new(1)).await else { return };
     let puts = (0..1100).map(|number| db.put(format!("k/{}", number % 7), "v").into_future());

@@ -23,7 +23,8 @@ pub struct Bursts {
 impl Bursts {
     /// Takes the changes newest first.
     pub fn add(&mut self, change: &RevisionChanges) {
-        if change.deletions == 0 {
+        // Keys with a lease come and go, and a revert skips them.
+        if change.deletions == 0 || change.was_leased {
             return;
         }
         let mut burst = change.clone();
@@ -53,7 +54,7 @@ impl Bursts {
         let arguments =
             if keys.starts_with(b"-") { format!("{options} -- {word}") } else { format!("{word} {options}") };
         let revision = burst.revision;
-        let what = if is_one_key { word } else { format!("what was deleted under {word} since revision {revision}") };
+        let what = if is_one_key { word } else { format!("the keys that {word} had before revision {revision}") };
         eprintln!("To bring back {what}: quorate revert {arguments}");
     }
 }

@@ -171,6 +171,10 @@ impl HistoryArgs {
                 Ok(())
             }
             None => {
+                if left == self.read.limit() {
+                    let keyspace = context.named_keyspace().unwrap_or("default");
+                    eprintln!("Keyspace {keyspace} has no such changes.");
+                }
                 if has_reached_creation && context.named_keyspace().is_some() {
                     eprintln!("{NAMESAKE_HINT}");
                 }

@@ -3,7 +3,7 @@
 //! The index knows every write, so this loads only the records whose keys it shows, however busy the other keys are.
 
 use super::{PAGE_BYTES, PAGE_ITEMS_MAX, prefix_range};
-use quorate_core::{KeyRange, KeyValue, Rev, Revision};
+use quorate_core::{KeyRange, KeyValue, LeaseId, Rev, Revision, View};
 use quorate_proto::mvccpb;
 use quorate_proto::quorate_v1::{ChangesRequest, ChangesResponse, RevisionChanges};
 use quorate_storage::{ReadView, StorageError};
@@ -56,6 +56,10 @@ pub(crate) fn changes(
         // Copied, because a record's key shares its memory with the value.
         change.first_key = first.key.to_vec().into();
         change.last_key = last.key.to_vec().into();
+        let had_lease = |key: &[u8]| {
+            view.key(key, Revision::new(revision.get() - 1)).is_some_and(|meta| meta.lease != LeaseId::NONE)
+        };
+        change.was_leased = tally.deletions > 0 && had_lease(&first.key) && had_lease(&last.key);
         change.kv = first.into_key_value().filter(|_| !request.is_prefix).map(convert);
         bytes += change.first_key.len() + change.last_key.len() + change.kv.as_ref().map_or(0, |kv| kv.value.len());
         response.changes.push(change);
