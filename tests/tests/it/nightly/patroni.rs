@@ -14,8 +14,11 @@ use quorate_testkit::free_port;
 use quorate_testkit::wait::{accept_if, eventually};
 use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::programs::Program;
+use quorate_tests::quorate::Quorate;
 use quorate_tests::secure::SecureCluster;
 use quorate_tests::tools::{Python, script, skip};
+
+use crate::keyspace_cli::Cli;
 
 fn addresses(cluster: &Cluster) -> Vec<String> {
     cluster.endpoints().iter().map(|url| url.replace("http://", "")).collect()
@@ -139,6 +142,14 @@ async fn wait_role(node: &Node, wanted: &str) {
     .await;
 }
 
+async fn assert_stays_primary(node: &Node) {
+    let until = Instant::now() + Duration::from_secs(15);
+    while Instant::now() < until {
+        assert_eq!(node.role().await, "primary");
+        tokio::time::sleep(Duration::from_millis(500)).await;
+    }
+}
+
 /// The `bin` directory of the newest installed PostgreSQL.
 fn postgres() -> Option<PathBuf> {
     let versions = std::fs::read_dir("/usr/lib/postgresql").ok()?;
@@ -177,17 +188,24 @@ async fn two_nodes_with_postgresql_elect_keep_and_change_their_leader() {
     let leader = cluster.wait_leader().await;
     cluster.kill9(leader);
     cluster.wait_leader().await;
-    let until = Instant::now() + Duration::from_secs(15);
-    while Instant::now() < until {
-        assert_eq!(one.role().await, "primary");
-        tokio::time::sleep(Duration::from_millis(500)).await;
-    }
+    assert_stays_primary(&one).await;
     assert_eq!(patroni_leader(&cluster).await.as_deref(), Some("one"));
     cluster.restart(leader);
     cluster.wait_member_serving(leader).await;
+
+    let written = cluster.client(0).put("/service/note", "kept").await.expect("a write");
 
     // Kill the primary and its Patroni. The replica takes over when the lease expires.
     one.kill();
     wait_role(&two, "primary").await;
     assert_eq!(patroni_leader(&cluster).await.as_deref(), Some("two"));
+
+    // A revert to before that failover brings back a plain key, and leaves the new primary alone.
+    let Some(quorate) = Quorate::find().filter(|_| cluster.is_quorate()) else { return };
+    let cli = Cli { quorate, endpoint: cluster.endpoint(0) };
+    cli.run("del /service/note");
+    cli.run(&format!("revert /service/ --yes --to-revision {written}"));
+    assert_eq!(cli.run("get /service/note --print-value-only"), "kept\n");
+    assert_eq!(patroni_leader(&cluster).await.as_deref(), Some("two"));
+    assert_stays_primary(&two).await;
 }
