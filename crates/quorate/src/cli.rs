@@ -134,12 +134,12 @@ enum Commands {
     /// Move a running etcd cluster to Quorate, keeping revisions, leases and users
     #[command(
         override_usage = "quorate migrate [OPTIONS] --from <ENDPOINTS>",
-        after_help = "Seeds the empty Quorate cluster at --endpoints, then follows the source and prints the lag. The \
-                      global keyspace, TLS and user options apply to the target. For a large source, add --data-dir to \
-                      seed the target from a snapshot before it starts.\n\nTo finish, stop the source's clients and \
+        after_help = "Copies the source into --keyspace, then follows it and prints the lag. The global TLS and user \
+                      options apply to the target. Without --keyspace, the cluster must be empty, and a large source \
+                      needs --data-dir to seed it before it starts.\n\nTo finish, stop the source's clients and \
                       run the command again with --cutover. Both processes exit with 0 if the clusters \
-                      match.\n\nExamples:\n  quorate migrate --from 10.0.0.9:2379 --endpoints 10.0.0.1:2379\n  \
-                      quorate migrate --from 10.0.0.9:2379 --endpoints 10.0.0.1:2379 --cutover"
+                      match.\n\nExamples:\n  quorate migrate --from 10.0.0.9:2379 --keyspace shop\n  \
+                      quorate migrate --from 10.0.0.9:2379 --keyspace shop --cutover"
     )]
     Migrate(Box<MigrateArgs>),
 

@@ -133,7 +133,7 @@ fn normalize(permissions: Vec<Permission>) -> Permissions {
 pub struct AuthComparison {
     source: Cluster,
     target: Cluster,
-    /// Whether the target may have a root user and authentication on, although the source has no such user.
+    /// Whether the target may have a root user and authentication on, although the source has authentication off.
     may_have_own_root: bool,
     /// Locked during a comparison, so that concurrent callers share its snapshots.
     passwords: Mutex<Passwords>,
@@ -180,21 +180,27 @@ impl AuthComparison {
     }
 
     pub async fn differences(&self, depth: Depth) -> Result<Vec<String>> {
-        let (source, target) = tokio::try_join!(Accounts::read(&self.source), Accounts::read(&self.target))?;
-        let has_own_root = self.may_have_own_root && !source.has_root();
-        let target = if has_own_root { target.without_root() } else { target };
+        let (mut source, mut target) = tokio::try_join!(Accounts::read(&self.source), Accounts::read(&self.target))?;
+        let mut credentials = None;
+        if source.status.is_none() && !source.is_empty() && depth == Depth::Complete {
+            let Credentials { is_enabled, revision, .. } =
+                *credentials.insert(Credentials::download(&self.source).await?);
+            source.status = Some(AuthStatusResponse { header: None, enabled: is_enabled, auth_revision: revision });
+        }
+        // A keyspace must not lose its authentication, which keeps the other tenants out.
+        let is_stricter = target.is_enabled() && !source.is_enabled();
+        let has_own_root = self.may_have_own_root && (!source.has_root() || is_stricter);
+        if has_own_root {
+            source = source.without_root();
+            target = target.without_root();
+        }
         let mut found: Vec<String> = compare("user", "roles", &source.users, &target.users).collect();
         found.extend(compare("role", "permissions", &source.roles, &target.roles));
         if !found.is_empty() || source.users.is_empty() {
             return Ok(found);
         }
-        let (is_enabled, revision, credentials) = match source.status {
-            Some(status) => (status.enabled, status.auth_revision, None),
-            None if depth == Depth::Periodic => return Ok(found),
-            None => {
-                let credentials = Credentials::download(&self.source).await?;
-                (credentials.is_enabled, credentials.revision, Some(credentials))
-            }
+        let Some(AuthStatusResponse { enabled: is_enabled, auth_revision: revision, .. }) = source.status else {
+            return Ok(found);
         };
         let copy = target.status.unwrap_or_default();
         if is_enabled != copy.enabled {
@@ -215,12 +221,13 @@ impl AuthComparison {
     ) -> Result<Vec<String>> {
         let mut passwords = self.passwords.lock().await;
         if passwords.revisions != Some(revisions) {
-            let source = match source {
+            let mut source = match source {
                 Some(credentials) => credentials,
                 None => Credentials::download(&self.source).await?,
             };
             let mut target = Credentials::download(&self.target).await?;
             if has_own_root {
+                source.hashes.remove(ROOT);
                 target.hashes.remove(ROOT);
             }
             passwords.compare(&source.hashes, &target.hashes);

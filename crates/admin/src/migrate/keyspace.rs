@@ -116,17 +116,19 @@ impl Keyspace {
             progress.update(done, done + snapshot.remaining_bytes());
         }
         progress.clear();
-        admin.report("Loading the snapshot, and copying it to the replicas")?;
-        let restored = admin.tag(upload.finish().await)?;
-        let generated = generated.filter(|_| !restored.has_backup_auth);
-        if let Some(password) = &generated {
+        // The restore can complete although this command is killed, so the password comes first.
+        if let Some(password) = &generated
+            && !Accounts::read(source).await?.is_enabled()
+        {
             admin.report(&format!(
-                "The password of root in keyspace {} is {password}. It is not shown again. Give it to --user from now on, \
-                 unless you have a certificate for that keyspace",
+                "Unless the source has authentication on, root in the restored keyspace {} has the password {password}. It \
+                 is not shown again. Give it to --user from then on, or use a certificate for that keyspace",
                 self.name
             ))?;
         }
-        Ok(generated)
+        admin.report("Loading the snapshot, and copying it to the replicas")?;
+        let restored = admin.tag(upload.finish().await)?;
+        Ok(generated.filter(|_| !restored.has_backup_auth))
     }
 }
 

@@ -1,6 +1,7 @@
 //! Migrations into a named keyspace, beside other tenants.
 
 use quorate_client::{Client, ConnectOptions, KeyspaceOptions, PutOptions};
+use quorate_proto::etcdserverpb::AuthUserAddRequest;
 use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
 use quorate_testkit::{Server, Signal};
 use quorate_tests::cluster::ClusterSpec;
@@ -181,5 +182,15 @@ mod slow {
         site.run("keyspace create b");
         site.run_in("b", &format!("migrate --from {} --cutover", small.client.endpoints()[0]));
         assert_eq!(site.value("b"), "small");
+
+        // The source has prepared its users, but has authentication off.
+        for (keyspace, user) in [("c", "root"), ("d", "app")] {
+            let request = AuthUserAddRequest { name: user.into(), password: "secret".into(), ..Default::default() };
+            small.client.auth().user_add(request).await.unwrap();
+            site.run(&format!("keyspace create {keyspace}"));
+            site.run_in(keyspace, &format!("migrate --from {} --cutover {admin}", small.client.endpoints()[0]));
+            assert!(site.run_in(keyspace, "auth status").contains("Authentication Status: true"));
+            assert!(site.run_in(keyspace, "user list").contains(user));
+        }
     }
 }

@@ -154,7 +154,7 @@ async fn users_are_copied_to_a_running_target_and_later_changes_are_reported() {
         Client::connect(cluster.client.endpoints(), options).await.unwrap()
     };
     let mut migrate = Migrate::new(&source, &target);
-    migrate.expect(&[], 1, "source: etcdserver: user name is empty");
+    migrate.expect(&[], 1, "the source needs a login");
     migrate.args.push("--from-user=root:root-secret".to_owned());
     migrate.expect(&[], 1, "add --user");
     migrate.args.push("--user=root:root-secret".to_owned());
