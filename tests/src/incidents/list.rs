@@ -216,6 +216,9 @@ async fn quorum_lost(scene: &mut Scene) {
 /// The restarts raise the term above that of the next restored cluster, and Patroni rejects a term that falls.
 async fn restored_twice(scene: &mut Scene) {
     operations::erase_and_restore(scene, "first").await;
+    if scene.target.is_named_keyspace() {
+        scene.wait_keyspace_healthy().await;
+    }
     rolling_restart(scene).await;
     sleep(FAULT).await;
     operations::erase_and_restore(scene, "second").await;

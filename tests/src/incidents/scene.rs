@@ -224,7 +224,8 @@ impl Scene {
                 self.cluster.restart(member);
             }
         }
-        for member in self.cluster.running() {
+        // A standby never becomes ready.
+        for member in REPLICAS.into_iter().chain(self.entrances()) {
             self.cluster.wait_member_ready(member).await;
         }
     }
