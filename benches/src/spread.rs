@@ -102,7 +102,9 @@ async fn offer(
         let position = number % keyspaces.len();
         let key = format!("key-{}", rand::random_range(0..10_000)).into();
         let mut kv = keyspaces[position].kv();
-        async move { (position, due, kv.put(PutRequest { key, value: VALUE, ..PutRequest::default() }).await) }
+        let put = PutRequest { key, value: VALUE, ..PutRequest::default() };
+        // Within tokio's budget for one task, thousands of responses would take quadratic time to collect.
+        tokio::task::unconstrained(async move { (position, due, kv.put(put).await) })
     });
     let mut calls = std::pin::pin!(calls.buffer_unordered(calls_max));
     let mut accepted = Histogram::new(2)?;

@@ -15,7 +15,21 @@ use std::sync::atomic::Ordering::{AcqRel, Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 
-type Request = Pin<Box<dyn Future<Output = ()> + Send>>;
+struct Request(Pin<Box<dyn Future<Output = ()> + Send>>);
+
+impl Future for Request {
+    type Output = ();
+
+    /// Once tokio's budget for the task is spent, no request can progress. `FuturesUnordered` stops only for requests that
+    /// wake themselves at once, and would otherwise poll every ready request each time that a few finish.
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
+        if !tokio::task::coop::has_budget_remaining() {
+            context.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        self.0.as_mut().poll(context)
+    }
+}
 
 /// Queues a future to run in the connection's task. Clones belong to the same connection.
 #[derive(Clone, Default)]
@@ -25,7 +39,7 @@ pub struct InlineExecutor {
 
 impl<F: Future<Output = ()> + Send + 'static> Executor<F> for InlineExecutor {
     fn execute(&self, request: F) {
-        self.arrived.lock().unwrap_or_else(PoisonError::into_inner).push(Box::pin(request));
+        self.arrived.lock().unwrap_or_else(PoisonError::into_inner).push(Request(Box::pin(request)));
     }
 }
 
@@ -149,6 +163,30 @@ mod tests {
         fn wake(self: Arc<Self>) {
             self.0.fetch_add(1, Relaxed);
         }
+    }
+
+    #[tokio::test]
+    async fn many_ready_requests_are_each_polled_about_once() {
+        const REQUESTS: usize = 10_000;
+        let executor = InlineExecutor::default();
+        let polls = Arc::new(AtomicUsize::new(0));
+        let (running, mut all_finished) = tokio::sync::mpsc::channel::<()>(1);
+        for running in vec![running; REQUESTS] {
+            let polls = Arc::clone(&polls);
+            let mut work = Box::pin(tokio::task::coop::consume_budget());
+            executor.execute(poll_fn(move |context| {
+                let _running = &running;
+                polls.fetch_add(1, Relaxed);
+                work.as_mut().poll(context)
+            }));
+        }
+        let mut requests = InlineTasks::new(executor);
+        let connection = async move {
+            let mut connection = pin!(all_finished.recv());
+            poll_fn(|context| requests.poll_with(connection.as_mut(), context)).await
+        };
+        tokio::spawn(connection).await.unwrap();
+        assert!((REQUESTS..2 * REQUESTS).contains(&polls.load(Relaxed)), "{polls:?}");
     }
 
     #[test]
