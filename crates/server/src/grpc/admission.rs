@@ -8,14 +8,14 @@
 
 use super::response_memory::reserve_response;
 use super::txn_scan::is_read_only;
-use super::{Budget, SharedState};
+use super::{Budget, SharedState, Source};
 use crate::request::class::Class;
 use crate::request::connection::Remote;
 use crate::request::limits::{Limit, Limiter, Place, Refusal, Reservation, Slot, Slots, rate_limit_rejection};
 use crate::request::method::Method;
 use crate::request::status::status;
 use crate::transport::TooManyStreams;
-use http::Extensions;
+use http::{Extensions, Request};
 use quorate_node::stages::{self, Stage};
 use quorate_node::{DEFAULT_KEYSPACE, Error, Node};
 use std::sync::Arc;
@@ -40,6 +40,18 @@ pub fn class_of(method: Method, message: &[u8]) -> Class {
 /// See [`Slots::take`].
 pub fn take_slot(slots: &Slots, class: Class, extensions: &Extensions) -> Result<Slot, Status> {
     if extensions.get::<TooManyStreams>().is_some() { slots.take_from_allowance(class) } else { slots.take(class) }
+}
+
+/// Rejects a write that [`Admission::wait_for_place`] would reject. An overload leaves little CPU for rejections, so
+/// this comes before all other work.
+pub fn check_not_overloaded(budget: &Budget, method: Method, request: &Request<Source>) -> Result<(), Status> {
+    // The class of a transaction depends on its message.
+    let Some(message) = request.body().peek().or((method != Method::Txn).then_some(&[])) else { return Ok(()) };
+    let remote = Remote::of(request.extensions().get());
+    if class_of(method, message).policy().needs_place && budget.writes.check(remote).is_err() {
+        return Err(Limit::Backlog.rejection());
+    }
+    Ok(())
 }
 
 /// Replaces a rejection whose cause is that the keyspace has no leader. Its calls then pile up without any overload,
@@ -68,15 +80,6 @@ impl<'a> Admission<'a> {
     fn timeout(self) -> Duration {
         let config = self.node.config();
         config.write_timeout + 2 * config.election_timeout
-    }
-
-    /// Rejects a write that [`Self::wait_for_place`] would reject. An overload leaves little CPU for rejections, so
-    /// this comes before all other work.
-    pub fn check_not_overloaded(self, class: Class) -> Result<(), Status> {
-        if class.policy().needs_place && self.budget.writes.check(self.remote).is_err() {
-            return Err(Limit::Backlog.rejection());
-        }
-        Ok(())
     }
 
     /// Waits until the keyspace's rate limit allows the call.

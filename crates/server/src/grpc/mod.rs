@@ -28,12 +28,10 @@ mod timeout;
 mod tracker;
 mod txn_scan;
 
-use crate::request::connection::Remote;
 use crate::request::headers::STATUS_HEADER;
 use crate::request::limits::Slot;
 use crate::request::method::{Kind, Method, unknown_method};
 use crate::transport::Body;
-use admission::Admission;
 pub use admission::{blame_lost_leader, take_slot};
 pub use budget::Budget;
 use call::{Call, UnaryCall};
@@ -86,7 +84,8 @@ async fn serve_boxed(shared: Arc<SharedState>, mut request: BoxedRequest) -> Res
     };
     let keyspace = origin.as_ref().map_or(DEFAULT_KEYSPACE, |origin| &origin.keyspace);
     let mut budget = shared.budgets.of(keyspace);
-    let slot = match take_slot(&budget.requests, method.class(), request.extensions()) {
+    let has_room = admission::check_not_overloaded(&budget, method, &request);
+    let slot = match has_room.and_then(|()| take_slot(&budget.requests, method.class(), request.extensions())) {
         Ok(slot) => slot,
         Err(failure) => return reject_at_limit(&shared, keyspace, *request, failure),
     };
@@ -142,13 +141,6 @@ async fn execute(
     request: BoxedRequest,
 ) -> Response<Body> {
     let node = selected.as_ref().map_or(&shared.system, |selected| &selected.system);
-    // The class of a transaction depends on its message.
-    if let Some(message) = request.body().peek().or((method != Method::Txn).then_some(&[])) {
-        let admission = Admission { node, budget: &budget, remote: Remote::of(request.extensions().get()) };
-        if let Err(failure) = admission.check_not_overloaded(admission::class_of(method, message)) {
-            return reject_at_limit(shared, node.keyspace_name(), *request, failure);
-        }
-    }
     // The client is looking for the leader, and has found it.
     let announces_leader = request.headers().contains_key(relay::LEADER_HEADER) && node.leads();
     let service = ServiceBuilder::new()

@@ -161,8 +161,9 @@ impl Queue {
         let short_length = 2 * self.places_min();
         let Some(has_progressed) = state.pressure.advance(now, length, short_length) else { return state };
         state.turns.forget_quiet_callers(now);
-        if let Some(length_max) = state.pressure.burst_length_max().filter(|_| has_progressed) {
+        if let Some(length_max) = state.pressure.length_max().filter(|_| has_progressed) {
             while state.turns.len() > length_max.max(short_length) {
+                state.pressure.count_rejection();
                 state.turns.reject_last();
             }
         }

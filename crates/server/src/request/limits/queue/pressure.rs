@@ -14,6 +14,9 @@ const LONG_WINDOWS_MAX: u32 = 3;
 /// A queue that is draining may hold this many seconds of work. More would time out anyway.
 const BURST_SECONDS: usize = 5;
 
+/// An overload ends after this long without a rejection. A busy connection delivers its calls in clumps.
+const CALM: Duration = Duration::from_secs(1);
+
 /// The recent history of one queue.
 pub(super) struct Pressure {
     window_start: Instant,
@@ -24,7 +27,8 @@ pub(super) struct Pressure {
     /// The windows at whose end the queue was long, and those of them in which it did not shrink.
     long_windows: u32,
     standing_windows: u32,
-    has_rejected_in_window: bool,
+    /// The end of the last window with a rejection.
+    last_rejection: Instant,
 }
 
 impl Pressure {
@@ -35,7 +39,7 @@ impl Pressure {
             last_length: 0,
             long_windows: 0,
             standing_windows: 0,
-            has_rejected_in_window: false,
+            last_rejection: Instant::now(),
         }
     }
 
@@ -44,7 +48,7 @@ impl Pressure {
     }
 
     pub fn count_rejection(&mut self) {
-        self.has_rejected_in_window = true;
+        self.last_rejection = self.window_start + WINDOW;
     }
 
     /// The calls that have succeeded in the last second.
@@ -53,14 +57,17 @@ impl Pressure {
         previous + current.max(oldest)
     }
 
-    /// Whether the queue stands without draining. That lasts until a window passes without a rejection.
+    /// Whether the queue stands without draining. That lasts until it is [`CALM`].
     pub fn is_overloaded(&self) -> bool {
         self.standing_windows >= LONG_WINDOWS_MAX
     }
 
-    /// The length beyond which a burst cannot finish in time. `None` while it is too early to tell.
-    pub fn burst_length_max(&self) -> Option<usize> {
-        (self.long_windows >= LONG_WINDOWS_MAX).then(|| self.per_second() * BURST_SECONDS)
+    /// How many calls may go on waiting. `None` while it is too early to tell.
+    ///
+    /// An overload keeps one second of work. Rejecting lowers the rate, so the rest would be rejected anyway, but late.
+    pub fn length_max(&self) -> Option<usize> {
+        let seconds = if self.is_overloaded() { 1 } else { BURST_SECONDS };
+        (self.long_windows >= LONG_WINDOWS_MAX).then(|| self.per_second() * seconds)
     }
 
     /// Ends the current window if that is due, and returns whether any call has succeeded in it. A queue of up to
@@ -72,7 +79,7 @@ impl Pressure {
         }
         let has_progressed = self.successes[0] > 0;
         if has_progressed || length == 0 {
-            self.assess(length, short_length);
+            self.assess(now, length, short_length);
         }
         for _ in 0..windows.min(self.successes.len() as u128) {
             self.successes.rotate_right(1);
@@ -82,11 +89,10 @@ impl Pressure {
         Some(has_progressed)
     }
 
-    fn assess(&mut self, length: usize, short_length: usize) {
-        let has_rejected = std::mem::take(&mut self.has_rejected_in_window);
+    fn assess(&mut self, now: Instant, length: usize, short_length: usize) {
         let has_shrunk = length < std::mem::replace(&mut self.last_length, length);
         let is_long = if self.is_overloaded() {
-            has_rejected && length > 0
+            now < self.last_rejection + CALM
         } else {
             length > self.per_second().max(short_length)
         };

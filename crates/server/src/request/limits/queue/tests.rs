@@ -135,6 +135,23 @@ async fn a_lasting_overload_is_rejected_quickly_and_keeps_the_member_busy() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn no_rejection_comes_late_although_rejecting_slows_the_member() {
+    let member = Member::new(1000);
+    let queues = keyspaces(1);
+    let rejecting = async {
+        sleep(3 * SECOND).await;
+        for _ in 0..1000 {
+            member.stall(Duration::from_millis(5));
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    let (outcomes, ()) = tokio::join!(member.offer(&queues, 1, 3000, 12), rejecting);
+    let longest_rejection = longest(&refused(&outcomes));
+    assert!(longest_rejection < 2 * SECOND, "{longest_rejection:?}");
+    assert!(longest(&outcomes) < 4 * SECOND, "{:?}", longest(&outcomes));
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_overload_spares_other_connections_and_keyspaces() {
     let member = Member::new(1000);
     let queues = keyspaces(2);
