@@ -103,8 +103,8 @@ async fn a_restore_asks_which_of_two_recoveries_is_meant() {
     assert!(error.contains(ASKS) && error.matches("after a recovery").count() == 2, "{error}");
 }
 
-/// Reverts the only member after a write to `keyspace`, which then overtakes its lost history.
-async fn revert_a_write(archive: &Archive, cluster: &mut Cluster, keyspace: &str) {
+/// Stops the only member, and takes its disk back to before an archived write to `keyspace`.
+async fn lose_a_write(archive: &Archive, cluster: &mut Cluster, keyspace: &str) {
     let image = archive.dir.path().join("image");
     cluster.stop(0);
     copy_directory(&cluster.data_dir(0), &image);
@@ -113,6 +113,11 @@ async fn revert_a_write(archive: &Archive, cluster: &mut Cluster, keyspace: &str
     cluster.terminate(0).await;
     std::fs::remove_dir_all(cluster.data_dir(0)).unwrap();
     copy_directory(&image, &cluster.data_dir(0));
+}
+
+/// Reverts the only member after a write to `keyspace`, which then overtakes its lost history.
+async fn revert_a_write(archive: &Archive, cluster: &mut Cluster, keyspace: &str) {
+    lose_a_write(archive, cluster, keyspace).await;
     cluster.restart(0);
     write(cluster, keyspace, "reverted").await;
     write(cluster, keyspace, "reverted").await;
@@ -163,6 +168,21 @@ mod slow {
         assert!(archive.rejected_restore(&[]).contains(ASKS));
         archive.retire_to_end_warning(&cluster, &recovered, DIVERGED).await;
         assert!(archive.restore_report(&[]).contains("to revision 5\n"));
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_history_omits_the_archived_writes_that_a_recovery_left_out() {
+        let Some(archive) = Archive::new() else { return };
+        let mut cluster = Cluster::start(archive.spec(1).flag("--backup-revert-without-auth")).await.unwrap();
+        archive.wait_for(put(&cluster, "k", "kept").await).await;
+        lose_a_write(&archive, &mut cluster, "default").await;
+        cluster.restart_with(0, &["--force-new-cluster", "--force-new-cluster-bump-amount=1000"]);
+        archive.wait_for(put(&cluster, "k", "recovered").await).await;
+        let cli = archive.cli(&cluster);
+        let versions = cli.run("history k --from-backup");
+        let values: Vec<_> = versions.lines().map(|line| line.split('\t').nth(2).unwrap()).collect();
+        assert_eq!(values, ["recovered", "kept"]);
+        assert_eq!(cli.notes("history k --from-backup"), "", "skipped revisions are no gap");
     }
 
     #[tokio::test(flavor = "multi_thread")]

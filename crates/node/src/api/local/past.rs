@@ -9,6 +9,7 @@ use crate::fleet::{Period, Replayed};
 use crate::keyspace::browse::{self, Query};
 use crate::keyspace::validate;
 use crate::snapshot::archive_reader::{Moment, NO_BACKUP};
+use crate::timeline::history;
 use quorate_core::{Caller, RangeRequest, Revision, View, check_embedded_key};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::quorate_v1::{
@@ -98,7 +99,9 @@ impl LocalKeyspace {
 
     async fn read_archive(&self, request: ArchiveReadRequest) -> Result<ArchiveReadResponse, Unanswered> {
         let moment = match moment(request.revision, request.time_millis) {
-            Moment::Revision(revision) if request.changes.is_some() => Moment::WriteUntil(revision),
+            Moment::Revision(revision) if request.changes.is_some() => {
+                Moment::WriteUntil(self.last_own_write(revision)?)
+            }
             other => other,
         };
         let point = self.archived(moment).await?;
@@ -120,9 +123,26 @@ impl LocalKeyspace {
         } else if let Some(diff) = request.diff {
             response.diff = Some(self.diff_from_archive(diff, Some(point)).await?);
         } else if let Some(changes) = request.changes {
-            response.changes = Some(self.archived_changes(changes, point).await?);
+            let has_no_gap = moment == Moment::WriteUntil(point.revision);
+            let page = response.changes.insert(self.archived_changes(changes, point).await?);
+            if has_no_gap {
+                page.revision = request.revision;
+            }
         }
         Ok(response)
+    }
+
+    /// Goes back from `revision` over those that recoveries have skipped. If the backup has any of them, they are writes
+    /// that were left out, or those of a discarded side.
+    fn last_own_write(&self, revision: Revision) -> Result<Revision, Error> {
+        let history = history::read(&self.group().state.store.membership()).map_err(Error::fatal)?;
+        let mut revision = revision.get();
+        for fork in history.forks.iter().rev() {
+            if (fork.parent_revision..=fork.start_revision).contains(&revision) {
+                revision = fork.parent_revision;
+            }
+        }
+        Ok(Revision::new(revision))
     }
 
     async fn archived_range(&self, request: pb::RangeRequest, point: Archived) -> Result<pb::RangeResponse, Error> {
