@@ -47,6 +47,8 @@ const WATCH_LAG_MAX: Duration = Duration::from_secs(1);
 /// The result of one period at a fixed rate.
 #[derive(Debug)]
 pub struct Period {
+    /// The number of writes.
+    pub writes: u32,
     /// The median latency of all writes.
     pub write_p50: Duration,
     /// The 99th percentile of the latency of all writes.
@@ -134,6 +136,7 @@ impl ControlPlane {
             }
             latencies.sort();
             Ok(Period {
+                writes: latencies.len() as u32,
                 write_p50: latencies[latencies.len() / 2],
                 write_p99: latencies[latencies.len() * 99 / 100],
                 watch_lag: ended.elapsed(),

@@ -28,13 +28,13 @@ pub struct Args {
     /// Number of stored pods
     #[arg(long, default_value_t = 20_000, value_parser = value_parser!(u64).range(1000..))]
     pods: u64,
-    /// Number of nodes to try first
-    #[arg(long, default_value_t = 5000, value_parser = value_parser!(u64).range(NODES_MIN..))]
-    nodes: u64,
+    /// Numbers of nodes. A search begins with the first
+    #[arg(long, default_value = "5000", value_delimiter = ',', value_parser = value_parser!(u64).range(NODES_MIN..))]
+    nodes: Vec<u64>,
     /// Length of each trial, and so the time between compactions
     #[arg(long, default_value_t = 300)]
     seconds: u64,
-    /// Run only one trial, with --nodes
+    /// Run only one trial for each of --nodes
     #[arg(long)]
     no_search: bool,
 }
@@ -52,12 +52,14 @@ pub async fn run(args: Args) -> Result<()> {
         wait_until_serving(&cluster, Duration::from_secs(60)).await?;
         let plane = ControlPlane::start(cluster.client_ports(), &pods).await?;
         // The store is still writing the pods to its disk.
-        plane.run(args.nodes, length.min(Duration::from_secs(6))).await?;
+        plane.run(args.nodes[0], length.min(Duration::from_secs(6))).await?;
         if args.no_search {
-            trial(&system, &cluster, &plane, args.nodes, length).await?;
+            for &nodes in &args.nodes {
+                trial(&system, &cluster, &plane, nodes, length).await?;
+            }
             continue;
         }
-        let nodes = search(&system, &cluster, &plane, args.nodes, length).await?;
+        let nodes = search(&system, &cluster, &plane, args.nodes[0], length).await?;
         figure::report(&system.name, "search", &[Figure::count("nodes sustained", nodes)])?;
 
         plane.compact().await?;
@@ -73,12 +75,13 @@ pub async fn run(args: Args) -> Result<()> {
 async fn trial(system: &System, cluster: &Cluster, plane: &ControlPlane, nodes: u64, length: Duration) -> Result<bool> {
     let cpu_before = cluster.cpu_time()?;
     let period = plane.run(nodes, length).await?;
-    let cores = cluster.cpu_time()?.since(cpu_before).div_duration_f64(length);
+    let cpu = cluster.cpu_time()?.since(cpu_before);
     let figures = [
         Figure::time("write p50", period.write_p50),
         Figure::time("write p99", period.write_p99),
         Figure::time("watch lag", period.watch_lag),
-        Figure::new("CPU", cores, "cores"),
+        Figure::new("CPU", cpu.div_duration_f64(length), "cores"),
+        Figure::time("CPU per write", cpu / period.writes),
         Figure::size("peak RSS", cluster.peak_rss_bytes()?),
     ];
     figure::report(&system.name, &format!("{nodes} nodes"), &figures)?;
