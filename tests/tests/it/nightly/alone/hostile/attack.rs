@@ -23,7 +23,8 @@ use tonic::{Code, Status, Streaming};
 use super::{HUGE_VALUES, wire};
 
 const SMALL_REQUEST_CLIENTS: usize = 30;
-const LARGE_WRITERS: usize = 6;
+/// Their values exceed the memory for requests. Below that, writes only wait.
+const LARGE_WRITERS: usize = 16;
 const LISTERS: usize = 4;
 const SLOW_LISTERS: usize = 40;
 const SLOW_WATCHERS: usize = 20;
