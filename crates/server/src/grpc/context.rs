@@ -19,8 +19,7 @@ use tonic::Status;
 /// flight.
 const REAUTHENTICATIONS_MAX: u32 = 32;
 
-/// How long to wait for the latest auth state before rejecting a request.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
+const CATCH_UP_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
 /// A client's credentials and its handle to the server.
 #[derive(Clone)]
@@ -133,7 +132,7 @@ impl RequestContext {
     /// Without a quorum, this member's own state decides, and that may be stale.
     async fn password_caller(&self, given: &Password) -> Result<Caller, Status> {
         if let Some(token) = given.token.as_ref().filter(|_| self.system.has_leader())
-            && let Ok(Ok(caller)) = tokio::time::timeout(CATCH_UP_TIMEOUT, self.token_caller(token)).await
+            && let Ok(Ok(caller)) = tokio::time::timeout(self.catch_up_timeout(), self.token_caller(token)).await
         {
             return Ok(caller);
         }
@@ -147,10 +146,15 @@ impl RequestContext {
         Err(rejected(Rejection::AuthFailed))
     }
 
+    /// How long to wait for the latest auth state. A cluster with a longer election timeout expects slower members.
+    fn catch_up_timeout(&self) -> Duration {
+        self.system.config().election_timeout.max(CATCH_UP_TIMEOUT_MIN)
+    }
+
     /// Waits briefly for the latest auth state. If that times out, the local state decides.
     async fn try_catch_up(&self) {
         if self.system.has_leader() {
-            let _ = Box::pin(tokio::time::timeout(CATCH_UP_TIMEOUT, self.system.catch_up())).await;
+            let _ = Box::pin(tokio::time::timeout(self.catch_up_timeout(), self.system.catch_up())).await;
         }
     }
 
