@@ -82,6 +82,7 @@ pub const INCIDENTS: &[Incident] = &[
     incident!(all_restart, "All restart, and one is unreachable"),
     incident!(name_server_silent, "All restart, and a name server is silent").with(Equipment::PeerNames),
     incident!(quorum_lost, "The quorum is lost, and writes pile up"),
+    incident!(quorum_lost_longer, "The same, for 25 s"),
     incident!(restored_twice, "The cluster is restored twice")
         .on(&[Target::Etcd, Target::Default, Target::Keyspace])
         .with(Equipment::Backup),
@@ -211,6 +212,12 @@ async fn quorum_lost(scene: &mut Scene) {
         scene.cluster.kill9(member);
     }
     traffic::stream(&traffic::clients(scene), Call::Put(100), 600.0, FAULT).await;
+}
+
+/// On etcd, Patroni's retries can just outlast the shorter outage.
+async fn quorum_lost_longer(scene: &mut Scene) {
+    quorum_lost(scene).await;
+    sleep(Duration::from_secs(10)).await;
 }
 
 /// The restarts raise the term above that of the next restored cluster, and Patroni rejects a term that falls.

@@ -4,7 +4,7 @@ use quorate_tests::incidents::{self, Application, Incident, Kind, Target};
 
 /// The quorum is lost for longer than a lock's lease, and than Patroni retries. So this also shows that harm is counted.
 async fn applications_notice_a_lost_quorum_and_recover(target: Target) {
-    let incident = Incident::find("quorum_lost").unwrap();
+    let incident = Incident::find("quorum_lost_longer").unwrap();
     let applications = [Application::Patroni, Application::Rust];
     let Some(harm) = incidents::run(incident, target, &applications, None).await else { return };
     let [patroni, rust] = applications.map(|application| &harm[&application]);
