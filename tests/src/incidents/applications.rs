@@ -87,7 +87,8 @@ impl Application {
 
     /// Starts the application without waiting for it. Reports a skip and returns `None` if a tool is missing.
     pub(super) fn start(self, scene: &Scene) -> Option<Running> {
-        let (dir, endpoints) = (scene.cluster.dir(), scene.endpoints());
+        let dir = scene.cluster.dir();
+        let endpoints = scene.endpoints();
         let log = self.log_path(dir);
         let mut processes = Vec::new();
         let mut service = None;

@@ -52,7 +52,8 @@ pub async fn run(
     eventually("the applications to start", async || all_work(&running, 0)).await;
     sleep(CALM).await;
 
-    let (start, start_ms) = (Instant::now(), now_ms());
+    let start = Instant::now();
+    let start_ms = now_ms();
     (incident.cause)(&mut scene).await;
     scene.repair().await;
     // A short incident can still cost a lease, which shows only when that expires.

@@ -246,7 +246,8 @@ async fn a_second_restore_of_one_file_reuses_no_revision_or_term() {
     let Some((cluster, cli)) = start(ClusterSpec::new(1)).await else { return };
     let file = cluster.dir().join("twice.db").display().to_string();
     cli.run(&format!("snapshot save {file}"));
-    let (mut seen, mut seen_term) = (0, 0);
+    let mut seen = 0;
+    let mut seen_term = 0;
     for name in ["first", "second"] {
         cli.run(&format!("keyspace restore {name} {file}"));
         let header = &cli.json(&format!("--keyspace {name} put key value"))["header"];

@@ -109,7 +109,8 @@ impl<'a> Source<'a> {
         if self.time.is_some() || self.revision == self.current_revision {
             return Ok(Some(self.time.unwrap_or_else(SystemTime::now)));
         }
-        let (mut earlier_millis, mut later_millis) = (0, time_to_millis(SystemTime::now()) + CLOCK_SKEW_MILLIS);
+        let mut earlier_millis = 0;
+        let mut later_millis = time_to_millis(SystemTime::now()) + CLOCK_SKEW_MILLIS;
         let mut is_known = false;
         let mut step_millis = CLOCK_SKEW_MILLIS;
         while later_millis - earlier_millis > if is_known { 1000 } else { 1 } {

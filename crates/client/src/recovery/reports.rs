@@ -93,7 +93,8 @@ impl<'a> Comparison<'a> {
         let has_responded = |name: &mut String| self.others.iter().any(|other| other.member == *name);
         let cut_off: Vec<String> = plan.unreachable_members.extract_if(.., has_responded).collect();
         if !cut_off.is_empty() {
-            let (own, cut_off) = (&self.own.member, cut_off.join(", "));
+            let own = &self.own.member;
+            let cut_off = cut_off.join(", ");
             plan.warnings.push(format!("{own} cannot reach {cut_off}, although this command can; repair the network"));
         }
         for Report { member, error, .. } in self.others.iter().filter(|_| !plan.keyspaces.is_empty()) {

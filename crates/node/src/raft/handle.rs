@@ -258,7 +258,9 @@ impl<H: ApplyHooks> RaftGroup<H> {
 
     /// Keeps a restarted replica from campaigning, from this call until [`defer_to_newer_voters`] returns.
     pub(crate) fn defer_elections(&self) -> impl Future<Output = ()> + use<H> {
-        let (raft, view, election) = (self.raft.clone(), self.view.clone(), self.election);
+        let raft = self.raft.clone();
+        let view = self.view.clone();
+        let election = self.election;
         // With pulses, only `run_elections` turns elections on.
         let uses_own_timer = !self.pulses.is_enabled;
         raft.runtime_config().elect(false);

@@ -218,7 +218,8 @@ impl RestoreArgs {
             let progress = Progress::new("restoring", Unit::Bytes);
             let report = |done, total| progress.update(done, total);
             let is_required = |name: &str| require_all_keyspaces && !skip_keyspace.iter().any(|skip| skip == name);
-            let (flags, keyring) = (options.flags(), keyring.as_ref());
+            let flags = options.flags();
+            let keyring = keyring.as_ref();
             let restored =
                 offline::restore_required_keyspaces(&plan, flags, keyring, revision_bump, report, is_required).await;
             Ok((plan, restored.map_err(CliError::failed)?))

@@ -333,7 +333,9 @@ fn reads_protobuf_and_cbor_unless_they_are_truncated() {
 
 #[test]
 fn the_default_point_is_before_the_latest_deletion_began() {
-    let (absent, active, terminating) = (Store::default(), Store::shop(), Store::default().terminating(SHOP));
+    let absent = Store::default();
+    let active = Store::shop();
+    let terminating = Store::default().terminating(SHOP);
     let encrypted = Store::default().encrypted("key", &[SHOP]);
     let new_year = Point::Time(humantime::parse_rfc3339("2026-01-01T00:00:00Z").unwrap());
     for (history, expected) in [
@@ -355,7 +357,8 @@ fn the_default_point_is_before_the_latest_deletion_began() {
 
 #[test]
 fn a_stateful_set_never_precedes_its_claims() {
-    let (set, claim) = ("statefulsets/shop/my-db", "persistentvolumeclaims/shop/data-my-db-0");
+    let set = "statefulsets/shop/my-db";
+    let claim = "persistentvolumeclaims/shop/data-my-db-0";
     let app = || Store::shop().plain(&["example.org/apps/shop/app"]);
     let by_app = |store: Store, path| store.owned(path, "example.org/v1", "App", "app");
     let by_set = |store: Store, path| store.owned(path, "apps/v1", "StatefulSet", "my-db");
@@ -414,9 +417,12 @@ fn a_finished_job_never_runs_again() {
         let status = json!({ "conditions": [{ "type": condition, "status": "True" }] });
         Store::shop().json(JOB, json!({ "metadata": { "deletionTimestamp": deleted }, "status": status }))
     };
-    let (running, complete, failed) = (job("Other", None), job("Complete", None), job("Failed", None));
+    let running = job("Other", None);
+    let complete = job("Complete", None);
+    let failed = job("Failed", None);
     let deleted = Some("2026-01-01T00:00:00Z");
-    let (stopping, completed_late) = (job("Other", deleted), job("Complete", deleted));
+    let stopping = job("Other", deleted);
+    let completed_late = job("Complete", deleted);
     let encrypted = Store::shop().encrypted("key", &[JOB]);
     for (case, (then, history, restored)) in [
         (&complete, &[][..], Some(&complete)),

@@ -115,7 +115,8 @@ impl<'a> Walk<'a> {
             return Ok(Vec::new());
         };
         if page.revision < self.request.revision {
-            let (before, after) = (page.revision, self.request.revision);
+            let before = page.revision;
+            let after = self.request.revision;
             eprintln!("The backup has a gap: nothing is known of the revisions after {before}, up to {after}.");
         }
         self.revision = self.revision.max(page.revision);

@@ -66,7 +66,8 @@ fn the_leader_hands_over_and_wins_no_election_until_its_disk_works() {
         assert_eq!(forwarded, Ok(()), "{keyspace}");
 
         let current = leader(&fleet, keyspace).unwrap();
-        let (mover, target) = (replica(&fleet, current, keyspace), stuck.member_id());
+        let mover = replica(&fleet, current, keyspace);
+        let target = stuck.member_id();
         assert!(fleet.cluster.call(current, move |_| async move { mover.move_leader(target).await }).is_err());
         for _ in 0..4 {
             fleet.run_for(Duration::from_secs(2));
