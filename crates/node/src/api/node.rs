@@ -198,6 +198,12 @@ impl Node {
         self.group().role().is_leader
     }
 
+    /// About how long a write spends on the network between the members.
+    #[cfg_attr(not(api_check), doc(hidden))]
+    pub fn transit_time(&self) -> Duration {
+        self.group().raft.transit_time()
+    }
+
     /// Resolves when the node has stopped, with the reason: removed from the cluster, a fatal error, or
     /// [`Error::Stopped`] after [`Node::shutdown`].
     pub async fn stopped(&self) -> Error {

@@ -114,6 +114,9 @@ impl<'a> Admission<'a> {
         let place = self.budget.writes.enter(self.remote, self.timeout()).await;
         let waited = began.elapsed();
         stages::record(Stage::Queue, waited);
+        if waited >= Duration::from_millis(1) {
+            self.budget.writes.set_transit_time(self.node.transit_time());
+        }
         // The places became free because their writes have timed out. This one must not take as long again.
         if waited > self.timeout() / 2 && !self.node.has_leader() {
             return Err(status(Error::NoLeader));

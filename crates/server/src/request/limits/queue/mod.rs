@@ -19,8 +19,17 @@ use tokio::time::Instant;
 use turns::{Turn, Turns};
 
 /// The places that the keyspaces with unfinished writes divide among them, and the fewest that one has.
-const SHARED_PLACES: usize = 512;
+const SHARED_PLACES: usize = 256;
 const KEYSPACE_PLACES_MIN: usize = 4;
+
+/// How much work one busy keyspace may have in flight, and each of many. With more, Raft's tasks would run so seldom
+/// that leaders lose contact with their followers.
+const WORK_MAX: Duration = Duration::from_secs(1);
+const WORK_MIN: Duration = Duration::from_millis(250);
+
+/// However slow the member is, this many waiting calls for each place are no overload. They may come from a fixed number
+/// of clients that wait for their responses.
+const SHORT_LENGTH_PER_PLACE: usize = 4;
 
 /// Why a call got no place.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,17 +50,18 @@ pub struct Queue {
 enum Places {
     /// The holder waits for the resource, and the others for their turn to do so.
     One,
-    /// As many as the keyspace finishes in a second, and at least its part of [`SHARED_PLACES`]. More would only make
-    /// every write slow. Between distant members, the number grows until they are busy.
+    /// As many as the keyspace finishes in its part of [`WORK_MAX`], and at least its part of [`SHARED_PLACES`]. More
+    /// would only make every write slow. Between distant members, the number grows until they are busy.
     ///
     /// No keyspace waits for a place that another holds, so one without a quorum cannot block the rest.
-    SecondOfWork { busy_keyspaces: Arc<AtomicUsize> },
+    ByRate { busy_keyspaces: Arc<AtomicUsize> },
 }
 
 struct State {
     running: usize,
     turns: Turns,
     pressure: Pressure,
+    transit_time: Duration,
 }
 
 impl Queue {
@@ -62,7 +72,7 @@ impl Queue {
 
     /// A member's first queue for writes.
     pub fn for_writes() -> Self {
-        Self::new(Places::SecondOfWork { busy_keyspaces: Arc::default() })
+        Self::new(Places::ByRate { busy_keyspaces: Arc::default() })
     }
 
     /// The same kind of queue, for another keyspace.
@@ -71,7 +81,14 @@ impl Queue {
     }
 
     fn new(places: Places) -> Self {
-        Self { places, state: Mutex::new(State { running: 0, turns: Turns::default(), pressure: Pressure::new() }) }
+        let state =
+            State { running: 0, turns: Turns::default(), pressure: Pressure::new(), transit_time: Duration::ZERO };
+        Self { places, state: Mutex::new(state) }
+    }
+
+    /// Sets how long a call holds its place only because the members are far apart.
+    pub fn set_transit_time(&self, transit_time: Duration) {
+        self.state.lock().transit_time = transit_time;
     }
 
     /// Whether no call holds a place or waits for one.
@@ -127,23 +144,32 @@ impl Queue {
     fn places_min(&self) -> usize {
         match &self.places {
             Places::One => 1,
-            Places::SecondOfWork { busy_keyspaces } => {
+            Places::ByRate { busy_keyspaces } => {
                 (SHARED_PLACES / busy_keyspaces.load(Relaxed).max(1)).max(KEYSPACE_PLACES_MIN)
             }
         }
     }
 
-    fn places(&self, state: &State) -> usize {
+    fn short_length(&self) -> usize {
         match self.places {
-            Places::One => 1,
-            Places::SecondOfWork { .. } => state.pressure.per_second().max(self.places_min()),
+            Places::One => 2,
+            Places::ByRate { .. } => SHORT_LENGTH_PER_PLACE * self.places_min(),
         }
+    }
+
+    fn places(&self, state: &State) -> usize {
+        let Places::ByRate { busy_keyspaces } = &self.places else { return 1 };
+        let part = (WORK_MAX / busy_keyspaces.load(Relaxed).max(1) as u32).max(WORK_MIN);
+        let work = (part + state.transit_time).min(WORK_MAX);
+        // Until the rate is known, a distant keyspace would otherwise look overloaded.
+        let for_distance = 1.0 + state.transit_time.min(WORK_MAX).div_duration_f32(WORK_MIN);
+        (state.pressure.per_second() as f32 * work.as_secs_f32()).max(self.places_min() as f32 * for_distance) as usize
     }
 
     fn set_running(&self, state: &mut State, change: impl FnOnce(usize) -> usize) {
         let before = state.running;
         state.running = change(before);
-        if let Places::SecondOfWork { busy_keyspaces } = &self.places {
+        if let Places::ByRate { busy_keyspaces } = &self.places {
             match (before, state.running) {
                 (0, 1..) => _ = busy_keyspaces.fetch_add(1, Relaxed),
                 (1.., 0) => _ = busy_keyspaces.fetch_sub(1, Relaxed),
@@ -157,8 +183,7 @@ impl Queue {
         let mut state = self.state.lock();
         let now = Instant::now();
         let length = state.turns.len();
-        // However slow the member is, a fixed number of clients that wait for their responses is no overload.
-        let short_length = 2 * self.places_min();
+        let short_length = self.short_length();
         let Some(has_progressed) = state.pressure.advance(now, length, short_length) else { return state };
         state.turns.forget_quiet_callers(now);
         if let Some(length_max) = state.pressure.length_max().filter(|_| has_progressed) {

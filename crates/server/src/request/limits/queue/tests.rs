@@ -207,9 +207,36 @@ async fn an_election_is_no_overload() {
 
 #[tokio::test(start_paused = true)]
 async fn distance_is_no_overload() {
-    let outcomes = Member::distant(20_000, Duration::from_millis(300)).offer(&keyspaces(1), 1, 6000, 6).await;
+    let round_trip = Duration::from_millis(300);
+    let queues = keyspaces(1);
+    queues[0].set_transit_time(round_trip);
+    let outcomes = Member::distant(20_000, round_trip).offer(&queues, 1, 6000, 6).await;
     assert_eq!(refused(&outcomes).len(), 0);
     assert!(longest(&outcomes[outcomes.len() - 6000..]) < SECOND / 2);
+}
+
+/// Whatever is in flight delays every keyspace's Raft, whose leader needs an acknowledgement in each election timeout.
+#[tokio::test(start_paused = true)]
+async fn many_overloaded_keyspaces_keep_little_work_in_flight() {
+    let member = Member::new(3000);
+    let queues = keyspaces(30);
+    let backlog = async {
+        sleep(6 * SECOND).await;
+        *member.busy_until.lock() - Instant::now()
+    };
+    let (outcomes, backlog) = tokio::join!(member.offer(&queues, 1, 9000, 8), backlog);
+    assert!(refused(&outcomes).len() > 30_000);
+    assert!((SECOND / 10..SECOND / 2).contains(&backlog), "{backlog:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn many_distant_keyspaces_get_the_places_that_their_distance_needs() {
+    let round_trip = Duration::from_millis(400);
+    let queues = keyspaces(30);
+    queues.iter().for_each(|queue| queue.set_transit_time(round_trip));
+    let outcomes = Member::distant(20_000, round_trip).offer(&queues, 1, 1200, 10).await;
+    assert_eq!(refused(&outcomes).len(), 0);
+    assert!(longest(&outcomes[outcomes.len() - 1200..]) < 2 * round_trip);
 }
 
 #[tokio::test(start_paused = true)]
