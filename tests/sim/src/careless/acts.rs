@@ -37,12 +37,12 @@ impl Run {
         self.cluster.machines[machine].config_mut().force_new_cluster = false;
     }
 
-    fn cut_power(&mut self, machine: usize) {
+    pub(super) fn cut_power(&mut self, machine: usize) {
         self.note(format!("cut the power of m{machine}"));
         self.cluster.machines[machine].power_cut(self.random.number());
     }
 
-    fn isolate(&mut self, machine: usize) {
+    pub(super) fn isolate(&mut self, machine: usize) {
         self.note(format!("isolate m{machine}"));
         self.cluster.partition(&[machine]);
     }
@@ -129,7 +129,7 @@ impl Run {
     }
 
     /// Empties a machine, and makes it the only member in its configuration.
-    fn make_founder(&mut self, machine: usize) {
+    pub(super) fn make_founder(&mut self, machine: usize) {
         let machine = &mut self.cluster.machines[machine];
         machine.wipe();
         let config = machine.config_mut();

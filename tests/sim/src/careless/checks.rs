@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// Long enough for every member to have asked every other.
-const CONTACT: Duration = Duration::from_secs(9);
+pub(super) const CONTACT: Duration = Duration::from_secs(9);
 
 impl Run {
     /// Heals the network and checks the second promise. Then boots the other machines, and checks the third.
@@ -124,7 +124,7 @@ impl Run {
     /// The backup must catch up with the timeline that was kept, and a restore must choose that one or ask.
     pub(super) fn check_backup(&mut self) {
         let Some(bucket) = self.bucket.clone() else { return };
-        self.write_chance = 0;
+        let write_chance = std::mem::take(&mut self.write_chance);
         self.wait("the backup", |run| {
             let statuses = run.call_leader(async |node| node.keyspaces().await)?;
             let archive = paused_runtime().block_on(Archive::open_at(bucket.copy(), None)).expect("an archive");
@@ -148,6 +148,7 @@ impl Run {
                 Err(error) => Err(error.to_string()),
             }
         });
+        self.write_chance = write_chance;
     }
 }
 

@@ -4,6 +4,7 @@
 
 mod acts;
 mod checks;
+mod ordinary;
 mod repair;
 
 use crate::Report;
@@ -40,6 +41,7 @@ pub fn run(seed: u64, is_verbose: bool) -> Report {
     }
     run.round(makes_mistakes);
     run.check_backup();
+    run.survive_ordinary_events();
     run.report()
 }
 

@@ -66,7 +66,7 @@ impl Run {
         recoveries
     }
 
-    fn recover(&mut self, machine: usize, request: RecoverRequest) -> Result<(), String> {
+    pub(super) fn recover(&mut self, machine: usize, request: RecoverRequest) -> Result<(), String> {
         let seen = self.acknowledged.lock().clone();
         let outcome = self.call(machine, async |node| node.recover(request).await);
         self.note(format!("m{machine} recovers: {outcome:?}"));
