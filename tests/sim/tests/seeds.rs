@@ -44,6 +44,12 @@ mod nightly {
         simulate(&["--careless", "--twice"]);
     }
 
+    /// `.ci/run` runs this seed in the optimized build.
+    #[test]
+    fn every_incident_in_one_run() {
+        run_incidents("16", &["INCIDENT LoseQuorum", "INCIDENT SwapAddresses", "INCIDENT RollBack", RESTORE]);
+    }
+
     #[test]
     fn incidents_in_an_encrypted_cluster() {
         run_incidents("4", &["encryption FromStart", "INCIDENT SwapAddresses", "INCIDENT LoseQuorum", RESTORE]);
@@ -77,11 +83,6 @@ mod nightly {
 
 mod slow {
     use super::*;
-
-    #[test]
-    fn every_incident_in_one_run() {
-        run_incidents("16", &["INCIDENT LoseQuorum", "INCIDENT SwapAddresses", "INCIDENT RollBack", RESTORE]);
-    }
 
     #[test]
     fn node_simulation_passes_and_is_deterministic() {
