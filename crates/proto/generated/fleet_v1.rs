@@ -1053,7 +1053,7 @@ impl GroupAction {
 pub struct RecoveryRequest {
     #[prost(
         oneof = "recovery_request::Step",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12"
     )]
     pub step: ::core::option::Option<recovery_request::Step>,
 }
@@ -1086,6 +1086,9 @@ pub mod recovery_request {
         /// Asks for the next records of the offer with this ID.
         #[prost(fixed64, tag = "11")]
         ReadOffer(u64),
+        /// Deletes what the Fetch with this ID has left.
+        #[prost(uint64, tag = "12")]
+        ReleaseFetch(u64),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -10,7 +10,7 @@ use super::storage::ReplicaStorage;
 use super::survey::Surveyor;
 use crate::cluster::catalog::Catalog;
 use crate::common::error::Error;
-use crate::data_dir::replicas::StoredReplica;
+use crate::data_dir::replicas::{StoredReplica, stored_replicas};
 use crate::env::blocking;
 use crate::raft::Stored;
 use crate::replica::open_engine;
@@ -61,6 +61,13 @@ pub(crate) struct Retirement {
 }
 
 impl Retirement {
+    /// The named keyspaces' replicas on the disk, whether they run or not.
+    pub fn stored_named_replicas(&self) -> Result<Vec<StoredReplica>, Error> {
+        let mut replicas = blocking(|| stored_replicas(&self.storage.config.data_dir, self.storage.env.as_ref()))?;
+        replicas.retain(|replica| replica.id.kind().is_in_catalog());
+        Ok(replicas)
+    }
+
     /// Asks the keyspace's current replicas. `None` if the replica may yet be listed again.
     pub(super) async fn find_heirs(&self, catalog: &Catalog, replica: &StoredReplica) -> Option<Heirs> {
         let id = replica.id.get();

@@ -19,6 +19,7 @@ use crate::common::error::Error;
 use crate::common::options::Autopilot;
 use crate::fleet::survey::Survey;
 use crate::fleet::{Fleet, KeyspaceError};
+use crate::keyspace::Group;
 use observer::Observer;
 use quorate_core::MemberId;
 use quorate_proto::fleet_v1::Replica;
@@ -77,31 +78,32 @@ impl Reconciler {
 
     /// Returns whether more steps will follow soon.
     async fn round(&mut self, fleet: &Fleet) -> Result<bool, KeyspaceError> {
-        let role = fleet.cluster().role();
-        let leads = role.is_leader && fleet.cluster().has_leader();
+        let cluster = fleet.cluster();
+        let role = cluster.role();
+        let leads = role.is_leader && cluster.has_leader();
         self.observer.take_if(|observer| !leads || observer.term != role.term);
         fleet.deletions.expire_deleted(leads).await?;
-        if let Some(rest) = self.rest.take().filter(|_| self.observer.is_some()) {
-            self.rest = rest.skip_round(fleet)?;
-        }
         let catalog = fleet.catalog()?;
+        if let Some(rest) = self.rest.take().filter(|_| self.observer.is_some()) {
+            self.rest = rest.skip_round(cluster, &fleet.config, &catalog)?;
+        }
         if !leads || self.rest.is_some() || (self.autopilot.is_none() && catalog.is_unused()) {
             return Ok(false);
         }
-        let rest = Rest::new(fleet, &catalog);
+        let rest = Rest::new(cluster, &catalog);
         // Until the first keyspace, members may run a version that has no reports.
         let needs_survey = catalog.keyspaces().len() > 0 || catalog.default_leader_zone().is_some();
         let mut survey = if needs_survey { fleet.surveyor.survey(None).await? } else { Survey::default() };
         let observer = self.observer.get_or_insert_with(|| Observer::new(role.term, self.dead_member_timeout));
-        let may_rebalance = observer.observe(fleet, &mut survey)?;
+        let may_rebalance = observer.observe(cluster, &fleet.config, &mut survey)?;
         let has_changed_members = change_members(fleet, self.autopilot.as_deref(), observer, &survey).await;
         let has_changed_members = has_changed_members.unwrap_or_else(|error| {
             tracing::warn!(%error, "autopilot: membership change failed");
             false
         });
         if let Some(zone) = catalog.default_leader_zone().filter(|_| may_rebalance && !has_changed_members) {
-            let view = observer.view(fleet, self.autopilot.as_deref(), &survey)?;
-            if move_leader_to_zone(fleet, zone, &view, &survey).await {
+            let view = observer.view(cluster, &fleet.config, &*fleet.catalog()?, self.autopilot.as_deref(), &survey)?;
+            if move_leader_to_zone(cluster, zone, &view, &survey).await {
                 return Ok(false);
             }
         }
@@ -122,12 +124,15 @@ async fn change_members(
     observer: &Observer,
     survey: &Survey,
 ) -> Result<bool, Error> {
-    let plan = || Ok::<_, Error>(voters::next_step(&observer.view(fleet, autopilot, survey)?));
+    let cluster = fleet.cluster();
+    let plan = || {
+        let view = observer.view(cluster, &fleet.config, &*fleet.catalog()?, autopilot, survey)?;
+        Ok::<_, Error>(voters::next_step(&view))
+    };
     if plan()?.is_none() {
         return Ok(false);
     }
     // Plan again on a membership that is known to be current and cannot change meanwhile.
-    let cluster = fleet.cluster();
     let changing = cluster.changing.lock().await;
     cluster.linearize().await?;
     if cluster.role().term != observer.term || membership::is_joint(cluster)? {
@@ -151,9 +156,9 @@ async fn change_members(
 }
 
 /// Gives the default keyspace's leadership to a voter in `zone`, unless this member is there. Returns whether it did.
-async fn move_leader_to_zone(fleet: &Fleet, zone: &str, view: &View, survey: &Survey) -> bool {
+async fn move_leader_to_zone(cluster: &Group, zone: &str, view: &View, survey: &Survey) -> bool {
     let is_fit = |id: &MemberId| survey.is_fit_to_lead(&Replica { member_id: id.get(), ..Replica::default() });
     let Some(transferee) = voters::transferees_in_zone(view, zone).find(is_fit) else { return false };
     tracing::info!(to = survey.name(transferee.get()), zone, "transferring leadership to the leader zone");
-    membership::move_leader(fleet.cluster(), transferee, membership::STEP_DOWN_TIMEOUT).await
+    membership::move_leader(cluster, transferee, membership::STEP_DOWN_TIMEOUT).await
 }

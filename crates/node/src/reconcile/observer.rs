@@ -2,10 +2,12 @@
 
 use super::voters::{Data, Health, Intent, MemberView, Role, View};
 use crate::cluster::autopilot::Agent;
+use crate::cluster::catalog::Catalog;
 use crate::cluster::{Member, catch_up, membership};
 use crate::common::error::Error;
-use crate::fleet::Fleet;
+use crate::common::settings::Settings;
 use crate::fleet::survey::Survey;
+use crate::keyspace::Group;
 use quorate_core::{MemberId, Term};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -54,13 +56,13 @@ impl Observer {
     }
 
     /// Records one round, and marks the dead members in its survey. Returns whether the round may rebalance.
-    pub fn observe(&mut self, fleet: &Fleet, survey: &mut Survey) -> Result<bool, Error> {
+    pub fn observe(&mut self, cluster: &Group, config: &Settings, survey: &mut Survey) -> Result<bool, Error> {
         let now = Instant::now();
-        let tick = fleet.config.election_timeout;
+        let tick = config.election_timeout;
         // Capped, so that a pause of this member does not make the others look dead.
         let elapsed = (now - std::mem::replace(&mut self.last_round, now)).min(tick * STABLE_TICKS);
-        let members = membership::members(fleet.cluster())?;
-        let is_active = membership::active(fleet.cluster(), &fleet.config);
+        let members = membership::members(cluster)?;
+        let is_active = membership::active(cluster, config);
         let previous = std::mem::take(&mut self.members);
         for member in &members {
             let id = member.id;
@@ -87,7 +89,7 @@ impl Observer {
         }
         if now >= self.next_tick {
             self.next_tick = now + tick;
-            self.count_tick(fleet);
+            self.count_tick(cluster, config);
         }
         let may_rebalance = now >= self.next_rebalance;
         if may_rebalance {
@@ -106,9 +108,8 @@ impl Observer {
         Some(self.dead_member_timeout).filter(|timeout| !timeout.is_zero()).into_iter().chain(displaced).min()
     }
 
-    fn count_tick(&mut self, fleet: &Fleet) {
-        let cluster = fleet.cluster();
-        let has_log = catch_up::has_log(cluster, &fleet.config);
+    fn count_tick(&mut self, cluster: &Group, config: &Settings) {
+        let has_log = catch_up::has_log(cluster, config);
         let published = membership::published_attributes(&cluster.state.store);
         for (id, history) in &mut self.members {
             // Until a member has published its data directory's ID, a wiped copy of it would go undetected.
@@ -120,11 +121,16 @@ impl Observer {
     }
 
     /// The current membership and catalog, with what has been observed of each member.
-    pub fn view(&self, fleet: &Fleet, autopilot: Option<&Agent>, survey: &Survey) -> Result<View, Error> {
-        let cluster = fleet.cluster();
-        let catalog = fleet.catalog()?;
-        let is_active = membership::active(cluster, &fleet.config);
-        let has_log = catch_up::has_log(cluster, &fleet.config);
+    pub fn view(
+        &self,
+        cluster: &Group,
+        config: &Settings,
+        catalog: &Catalog,
+        autopilot: Option<&Agent>,
+        survey: &Survey,
+    ) -> Result<View, Error> {
+        let is_active = membership::active(cluster, config);
+        let has_log = catch_up::has_log(cluster, config);
         let mut view = View {
             members: Vec::new(),
             cluster_size: None,
@@ -154,7 +160,7 @@ impl Observer {
             let is_copying = role == Role::Learner
                 && health == Health::Reachable
                 && !catalog.is_unused()
-                && fleet.config.election_timeout.saturating_mul(history.lagging_ticks) < COPY_TIMEOUT;
+                && config.election_timeout.saturating_mul(history.lagging_ticks) < COPY_TIMEOUT;
             let data = match member.node.catalog_only {
                 true => Data::CatalogOnly,
                 false if is_copying => Data::Copying,

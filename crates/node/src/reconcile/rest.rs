@@ -6,7 +6,8 @@
 use crate::cluster::catalog::Catalog;
 use crate::cluster::membership;
 use crate::common::error::Error;
-use crate::fleet::Fleet;
+use crate::common::settings::Settings;
+use crate::keyspace::Group;
 use bytes::Bytes;
 use quorate_sabotage::rarely;
 use std::sync::Arc;
@@ -24,18 +25,17 @@ pub(super) struct Rest {
 
 impl Rest {
     /// Call it before the survey, so that a change during the round is noticed too.
-    pub fn new(fleet: &Fleet, catalog: &Arc<Catalog>) -> Self {
+    pub fn new(cluster: &Group, catalog: &Arc<Catalog>) -> Self {
         let rounds = catalog.keyspaces().len() / KEYSPACES_PER_ROUND + usize::from(rarely!(Failpoint::LongerRest));
-        let membership = fleet.cluster().state.store.membership();
+        let membership = cluster.state.store.membership();
         Self { catalog: catalog.clone(), membership, rounds_left: rounds.min(ROUNDS_MAX) }
     }
 
     /// Counts a round. Returns `None` if that one must run.
-    pub fn skip_round(self, fleet: &Fleet) -> Result<Option<Self>, Error> {
+    pub fn skip_round(self, cluster: &Group, config: &Settings, catalog: &Arc<Catalog>) -> Result<Option<Self>, Error> {
         let Some(rounds_left) = self.rounds_left.checked_sub(1) else { return Ok(None) };
-        let cluster = fleet.cluster();
-        let is_active = membership::active(cluster, &fleet.config);
-        let is_unchanged = Arc::ptr_eq(&self.catalog, &fleet.catalog()?)
+        let is_active = membership::active(cluster, config);
+        let is_unchanged = Arc::ptr_eq(&self.catalog, catalog)
             && self.membership == cluster.state.store.membership()
             && cluster.state.store.alarms().is_empty()
             && membership::raft_members(cluster)?.iter().all(|member| is_active(member.id));

@@ -11,23 +11,28 @@ use super::steps::trash::TrashSteps;
 use super::views::own::OwnView;
 use super::views::scout::Scout;
 use super::watcher::Watcher;
-use super::watcher::follow::stored_named_replicas;
 use crate::common::error::Error;
 use crate::common::keyspace_kind::KeyspaceKind;
 use crate::data_dir::identity::DataIdentity;
 use crate::env::blocking;
-use crate::fleet::retire::Heirs;
+use crate::fleet::KeyspaceError;
+use crate::fleet::replicas::Replicas;
+use crate::fleet::retire::{Heirs, Retirement};
 use crate::fleet::settings::allows_zone;
-use crate::fleet::{Fleet, KeyspaceError};
+use crate::keyspace::Group;
 use crate::raft::Hold;
 use crate::timeline::relation::{Relation, relation};
+use crate::trash::Trash;
 use quorate_proto::fleet_v1::TrashOffer;
 use quorate_proto::fleet_v1::recovery_request::Step;
 use quorate_proto::quorate_v1::TrashEntry;
 use std::sync::Arc;
 
 pub(crate) struct Departure {
-    pub(super) fleet: Arc<Fleet>,
+    pub(super) cluster: Arc<Group>,
+    pub(super) replicas: Arc<Replicas>,
+    pub(super) retirement: Arc<Retirement>,
+    pub(super) trash: Arc<Trash>,
     pub(super) identity: DataIdentity,
     pub(super) own: Arc<OwnView>,
     pub(super) scout: Arc<Scout>,
@@ -39,7 +44,7 @@ pub(crate) struct Departure {
 impl Departure {
     /// Whether this member may act on a report of its removal. A rival's membership does not bind it.
     pub async fn accepts_removal(&self) -> bool {
-        let lineage = &self.fleet.cluster().raft.lineage;
+        let lineage = &self.cluster.raft.lineage;
         if !lineage.is_held()
             && let Err(error) = self.watcher.compare().await
         {
@@ -50,7 +55,7 @@ impl Departure {
 
     /// Before a removed member starts again empty, puts into the trash what its keyspaces went on without.
     pub async fn secure_replicas(&self) -> Result<(), Error> {
-        let replicas = stored_named_replicas(&self.fleet)?;
+        let replicas = self.retirement.stored_named_replicas()?;
         if replicas.is_empty() {
             return Ok(());
         }
@@ -66,21 +71,18 @@ impl Departure {
             if let Some(deleted) = views.iter().filter(is_current).find_map(|view| view.catalog.deleted_with(id)) {
                 let heirs = Heirs::Deleted(Box::new(deleted.record.clone()));
                 // Each attempt waits for the engine to close, and the last one copies it if it stays open.
-                while !self.fleet.retirement.retire(&replica, &heirs).await? {}
+                while !self.retirement.retire(&replica, &heirs).await? {}
                 continue;
             }
-            let open = self.fleet.replicas.get(replica.id).map(|running| running.group.state.store.clone());
-            self.fleet
-                .retirement
-                .secure(&replica, open, &Heirs::Replicas { standings, predates_recovery: false })
-                .await?;
+            let open = self.replicas.get(replica.id).map(|running| running.group.state.store.clone());
+            self.retirement.secure(&replica, open, &Heirs::Replicas { standings, predates_recovery: false }).await?;
         }
         Ok(())
     }
 
     /// Returns whether the members that stay have every entry now. This member keeps its own copies.
     pub async fn hand_over_trash(&self) -> Result<bool, Error> {
-        let mut entries = self.fleet.trash.entries();
+        let mut entries = self.trash.entries();
         if entries.is_empty() {
             return Ok(true);
         }
@@ -102,10 +104,10 @@ impl Departure {
         if !may_hold(receiver, entry, own) {
             return Err(KeyspaceError::Placement("its keyspace may not be stored in that member's zone".into()));
         }
-        let store = blocking(|| self.fleet.trash.read(&entry.id))?;
+        let store = blocking(|| self.trash.read(&entry.id))?;
         let export = blocking(|| store.export());
         let offer = TrashOffer {
-            id: self.fleet.env().random_u64(),
+            id: self.cluster.state.env.random_u64(),
             cluster_id: own.standing.cluster_id,
             member: Some(own.member.clone()),
             entry: Some(entry.clone()),

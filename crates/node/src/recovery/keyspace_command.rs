@@ -77,7 +77,7 @@ async fn choose_and_record(
     }
     let choice = survivor_choice(&surveyed, survivor.id, last_log, revision_bump);
     let survivors = pb::SurvivorChoices { choices: vec![choice], ..Default::default() };
-    Ok((record_survivors(fleet, &survivors).await?, description))
+    Ok((record_survivors(fleet.cluster(), &fleet.catalog, &fleet.edited, &survivors).await?, description))
 }
 
 fn describe(record: &KeyspaceRecord, survivor: &Replica, survey: &Survey) -> KeyspaceRecoverResponse {

@@ -41,7 +41,8 @@ use watcher::Watcher;
 use watcher::follow::Follower;
 use watcher::strangers::Strangers;
 
-/// One member's jobs in recoveries. It only connects them; none of them refers back to it.
+/// One member's jobs in recoveries. It only connects them; none of them refers back to it. Only the jobs
+/// that send the fleet's requests hold the [`Fleet`].
 pub(crate) struct Recovery {
     pub coordinator: Arc<Coordinator>,
     pub departure: Arc<Departure>,
@@ -59,20 +60,23 @@ impl Recovery {
         expulsion: Expulsion,
         is_forced: bool,
     ) -> Result<Self, Error> {
-        let lineage = &fleet.cluster().raft.lineage;
+        let Fleet { config, catalog, replicas, retirement, trash, archive, is_contested, .. } = &*fleet;
+        let cluster = fleet.cluster();
+        let env = fleet.env();
+        let lineage = &cluster.raft.lineage;
         lineage.set_hold(lineage.fork_id(), Some(Hold::Unchecked));
-        let rivals = Arc::new(RivalsFile::open(&fleet.config.data_dir, fleet.env().disk())?);
-        fleet.is_contested.store(*rivals.get() != Rivals::default(), Ordering::Release);
+        let rivals = Arc::new(RivalsFile::open(&config.data_dir, env.disk())?);
+        is_contested.store(*rivals.get() != Rivals::default(), Ordering::Release);
 
-        let own = Arc::new(OwnView::new(fleet.clone(), rivals.clone()));
+        let own = Arc::new(OwnView::new(config.clone(), replicas.clone(), fleet.reporter.clone(), rivals.clone()));
         if is_forced {
             own.mark_chosen();
         }
         let scout = Arc::new(Scout {
-            config: fleet.config.clone(),
-            env: fleet.env().clone(),
+            config: config.clone(),
+            env: env.clone(),
             identity: identity.clone(),
-            cluster: fleet.cluster().clone(),
+            cluster: cluster.clone(),
             rivals: rivals.clone(),
         });
 
@@ -80,35 +84,70 @@ impl Recovery {
         let pause = PauseLock::default();
         let trash_steps = Arc::new(TrashSteps::new(fleet.clone(), identity.data_key.is_some()));
         let steps = Arc::new(Steps {
-            fleet: fleet.clone(),
+            config: config.clone(),
+            cluster: cluster.clone(),
+            catalog: catalog.clone(),
+            reconciler: fleet.edited.clone(),
+            archive: archive.clone(),
+            trash: trash.clone(),
             cluster_id,
             own: own.clone(),
-            participant: Participant { fleet: fleet.clone(), own: own.clone(), pause: pause.clone() },
-            trash: trash_steps.clone(),
+            participant: Participant {
+                config: config.clone(),
+                cluster: cluster.clone(),
+                archive: archive.clone(),
+                is_contested: is_contested.clone(),
+                own: own.clone(),
+                pause: pause.clone(),
+            },
+            trash_steps: trash_steps.clone(),
         });
 
         let coordinator = Arc::new(Coordinator {
-            config: fleet.config.clone(),
-            env: fleet.env().clone(),
+            config: config.clone(),
+            env: env.clone(),
             own: own.clone(),
             scout: scout.clone(),
             steps: steps.clone(),
-            archive: ArchiveCalls { fleet: fleet.clone(), steps: steps.clone() },
+            archive: ArchiveCalls {
+                config: config.clone(),
+                env: env.clone(),
+                archive: archive.clone(),
+                steps: steps.clone(),
+            },
             coordinating: Arc::default(),
         });
-        let strangers = Arc::new(Strangers { fleet: fleet.clone(), identity: identity.clone() });
+        let strangers = Arc::new(Strangers {
+            config: config.clone(),
+            cluster: cluster.clone(),
+            reports: fleet.strangers.clone(),
+            identity: identity.clone(),
+        });
         let watcher = Arc::new(Watcher {
-            fleet: fleet.clone(),
+            config: config.clone(),
+            cluster: cluster.clone(),
+            replicas: replicas.clone(),
+            is_contested: is_contested.clone(),
+            has_started_replicas: fleet.has_started_replicas.clone(),
             own: own.clone(),
             scout: scout.clone(),
             rivals,
             pause,
             strangers: strangers.clone(),
-            follower: Follower { fleet: fleet.clone(), expulsion, coordinating: coordinator.coordinating.clone() },
+            follower: Follower {
+                cluster: cluster.clone(),
+                catalog: catalog.clone(),
+                retirement: retirement.clone(),
+                trash: trash.clone(),
+                expulsion,
+                coordinating: coordinator.coordinating.clone(),
+            },
         });
-        let trash = TrashCommands { fleet: fleet.clone(), cluster_id, steps: steps.clone() };
         let departure = Arc::new(Departure {
-            fleet,
+            cluster: cluster.clone(),
+            replicas: replicas.clone(),
+            retirement: retirement.clone(),
+            trash: trash.clone(),
             identity,
             own,
             scout,
@@ -116,6 +155,7 @@ impl Recovery {
             steps: steps.clone(),
             trash_steps,
         });
+        let trash = TrashCommands { fleet, cluster_id, steps: steps.clone() };
         Ok(Self { coordinator, departure, steps, strangers, trash, watcher })
     }
 }

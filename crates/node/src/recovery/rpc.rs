@@ -16,6 +16,8 @@ use std::time::Duration;
 /// How long a member may take to accept a connection. Some are expected to be lost.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
+pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// For a step that reads or writes a whole keyspace.
 pub(super) const BULK_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 

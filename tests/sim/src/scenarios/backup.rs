@@ -2,12 +2,12 @@
 
 use super::{SETTLE, config, incompressible};
 use crate::bucket::Bucket;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, replica_files};
 use crate::machine::paused_runtime;
 use crate::plan::StoreOutage;
 use crate::random::Random;
 use quorate_backup::{Archive, BackupOptions};
-use quorate_node::{Config, KeyspaceSettings, Node};
+use quorate_node::{Config, KeyspaceSettings, Node, RecoverRequest};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -136,6 +136,28 @@ fn a_member_that_missed_a_deletion_neither_damages_the_archive_nor_revives_the_k
     let timeline = paused_runtime().block_on(Archive::open_at(bucket.copy(), None)).unwrap().timelines().remove(0);
     assert_eq!(timeline.problems, [""; 0]);
     assert!(timeline.keyspaces.iter().all(|it| it.deleted.is_some()), "{:?}", timeline.keyspaces);
+}
+
+#[test]
+fn a_recovery_that_is_no_longer_needed_deletes_what_it_has_replayed() {
+    // One of the two replays the backup, so the command runs once there and once on the other.
+    for coordinator in [0, 1] {
+        let (mut cluster, _bucket) = start_members(5, config(), 1 << 20, |_| {});
+        cluster.partition(&[0, 1]);
+        cluster.run_for(SETTLE);
+        cluster.call(2, |node| async move { node.keyspace().put("k", "only in the backup").await.unwrap() });
+        cluster.run_for(SETTLE);
+        let has_copy =
+            |cluster: &mut Cluster| cluster.machines.iter().any(|machine| !replica_files(machine).is_empty());
+        let mut outcome = cluster.spawn(coordinator, async |node| node.recover(RecoverRequest::default()).await);
+        cluster.run_until("a replayed copy", has_copy);
+
+        cluster.partition(&[]);
+        cluster.run_until("the end of the command", |_| !outcome.is_empty());
+        let error = outcome.try_recv().unwrap().unwrap_err().to_string();
+        assert!(error.contains("run the command again"), "{error}");
+        cluster.run_until("the deletion of the copy", |cluster| !has_copy(cluster));
+    }
 }
 
 fn backup_errors(cluster: &mut Cluster) -> String {

@@ -31,7 +31,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-/// How long the engines of an abandoned recovery stay, unless the next one or a restart deletes them.
+/// How long the engines stay if their recovery neither takes nor releases them, because its coordinator is lost.
 const UNUSED_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 
 /// This member's archive, and what it has fetched from there.
@@ -44,7 +44,7 @@ pub(crate) struct ArchiveAccess {
     readers: Mutex<BTreeMap<KeyspaceId, Weak<dyn ArchiveReader>>>,
     points: Arc<Points>,
     /// By the keyspace's name.
-    fetched: Arc<Mutex<BTreeMap<String, Fetched>>>,
+    fetched: Mutex<BTreeMap<String, Fetched>>,
 }
 
 struct Fetched {
@@ -57,7 +57,7 @@ struct Fetched {
 impl ArchiveAccess {
     pub(in crate::fleet) fn new(replicas: Arc<Replicas>, storage: Arc<ReplicaStorage>, uploads: &Uploads) -> Self {
         let dir = uploads.dir.clone();
-        Self { replicas, storage, dir, readers: Mutex::default(), points: Arc::default(), fetched: Arc::default() }
+        Self { replicas, storage, dir, readers: Mutex::default(), points: Arc::default(), fetched: Mutex::default() }
     }
 
     pub fn set_reader(&self, keyspace: KeyspaceId, reader: &Arc<dyn ArchiveReader>) {
@@ -111,9 +111,17 @@ impl ArchiveAccess {
         archives.filter_map(|id| self.reader_of(id)).collect()
     }
 
-    pub async fn fetch(&self, request: &Fetch) -> Result<Vec<FetchOutcome>, Error> {
+    pub async fn fetch(self: &Arc<Self>, request: &Fetch) -> Result<Vec<FetchOutcome>, Error> {
         let reader = self.reader().ok_or(RestoreError::NoBackupUrl)?;
         let history = reader.history(&request.timeline).await.map_err(RestoreError::Archive)?;
+        let access = Arc::downgrade(self);
+        let id = request.id;
+        tokio::spawn(async move {
+            tokio::time::sleep(UNUSED_TIMEOUT).await;
+            if let Some(access) = access.upgrade() {
+                blocking(|| access.release(id));
+            }
+        });
         let mut outcomes = Vec::new();
         for id in &request.keyspaces {
             let outcome = match history.keyspaces.iter().find(|keyspace| keyspace.id.get() == *id) {
@@ -126,15 +134,12 @@ impl ArchiveAccess {
                 Err(error) => return Err(error),
             });
         }
-        let table = Arc::downgrade(&self.fetched);
-        let id = request.id;
-        tokio::spawn(async move {
-            tokio::time::sleep(UNUSED_TIMEOUT).await;
-            if let Some(table) = table.upgrade() {
-                blocking(|| table.lock().retain(|_, fetched| fetched.id != id));
-            }
-        });
         Ok(outcomes)
+    }
+
+    /// Deletes what the fetch with this ID has left. Blocks on the disk.
+    pub fn release(&self, id: u64) {
+        self.fetched.lock().retain(|_, fetched| fetched.id != id);
     }
 
     /// Returns the number of keys.

@@ -1,7 +1,9 @@
 //! The steps of `quorate recover` that wait for the archive. Its failure never holds up a keyspace that has a survivor.
 
 use crate::common::rare_path;
-use crate::fleet::{Fleet, KeyspaceError};
+use crate::common::settings::Settings;
+use crate::env::Env;
+use crate::fleet::{ArchiveAccess, KeyspaceError};
 use crate::recovery::picture::Picture;
 use crate::recovery::plan::archive::HOW_TO_GET;
 use crate::recovery::plan::restore::{plan_restore, restored_timeline};
@@ -10,7 +12,7 @@ use crate::recovery::rpc::BULK_TIMEOUT;
 use crate::recovery::steps::Steps;
 use futures::future::join_all;
 use quorate_proto::fleet_v1::recovery_request::Step;
-use quorate_proto::fleet_v1::{Fetch, FetchOutcome};
+use quorate_proto::fleet_v1::{Fetch, FetchOutcome, MemberAddress};
 use quorate_proto::quorate_v1::{RecoverRequest, RecoverResponse};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +21,9 @@ use std::sync::Arc;
 const READS_MAX: usize = 16;
 
 pub(in crate::recovery) struct ArchiveCalls {
-    pub fleet: Arc<Fleet>,
+    pub config: Arc<Settings>,
+    pub env: Arc<dyn Env>,
+    pub archive: Arc<ArchiveAccess>,
     pub steps: Arc<Steps>,
 }
 
@@ -36,7 +40,7 @@ impl ArchiveCalls {
                 ));
             }
         }
-        let Some(reader) = self.fleet.archive.reader().filter(|_| !plan.response.keyspaces.is_empty()) else { return };
+        let Some(reader) = self.archive.reader().filter(|_| !plan.response.keyspaces.is_empty()) else { return };
         let unreadable = |error: &str| format!("the backup may have later writes, but cannot be read: {error}");
         let history = match reader.own_history().await {
             Ok(history) => history,
@@ -66,7 +70,7 @@ impl ArchiveCalls {
                 }
             }
         }
-        plan.note_archive(picture, &history, self.fleet.env().wall_clock_ms());
+        plan.note_archive(picture, &history, self.env.wall_clock_ms());
     }
 
     /// The plan for `--from`.
@@ -76,10 +80,10 @@ impl ArchiveCalls {
         picture: &Picture,
         usual: &Plan,
     ) -> Result<Plan, KeyspaceError> {
-        let reader = self.fleet.archive.reader().ok_or_else(|| {
+        let reader = self.archive.reader().ok_or_else(|| {
             KeyspaceError::Invalid(format!(
                 "member {} has no --backup-url, and members read no other store; restart them with it",
-                self.fleet.config.name
+                self.config.name
             ))
         })?;
         reader.check_url(&request.from_url).map_err(KeyspaceError::Invalid)?;
@@ -90,15 +94,16 @@ impl ArchiveCalls {
         };
         let prefix = named.or(restored_timeline(picture, usual)).unwrap_or_default();
         let history = reader.earlier_history(prefix).await.map_err(KeyspaceError::Invalid)?;
-        plan_restore(picture, usual, &history, named.is_some(), self.fleet.env().wall_clock_ms())
+        plan_restore(picture, usual, &history, named.is_some(), self.env.wall_clock_ms())
     }
 
     /// Has the members replay what they take from the archive, and amends the plan where that fails.
-    pub(super) async fn fetch(&self, picture: &Picture, plan: &mut Plan) -> Result<(), KeyspaceError> {
+    pub(super) async fn fetch(&self, picture: &Picture, plan: &mut Plan) -> Result<Option<Copies>, KeyspaceError> {
         if plan.archive.takes.is_empty() {
-            return Ok(());
+            return Ok(None);
         }
-        let id = self.fleet.env().random_u64().max(1);
+        let id = self.env.random_u64().max(1);
+        let mut copies = Copies { steps: self.steps.clone(), id, holders: Vec::new() };
         let is_restore = !plan.response.restored_timeline.is_empty();
         let mut by_view: BTreeMap<usize, Vec<Take>> = BTreeMap::new();
         for take in std::mem::take(&mut plan.archive.takes) {
@@ -109,6 +114,7 @@ impl ArchiveCalls {
             let keyspaces = takes.iter().map(|take| take.archived_id).collect();
             let step = Step::Fetch(Fetch { id, timeline: plan.archive.timeline.clone(), keyspaces, is_restore });
             let view = &picture.views[*view];
+            copies.holders.push((view.standing.cluster_id, view.member.clone()));
             calls.push(self.steps.call(view.standing.cluster_id, &view.member, step, BULK_TIMEOUT));
         }
         let responses = join_all(calls).await;
@@ -120,7 +126,7 @@ impl ArchiveCalls {
             }
         }
         plan.choices.retain(|choice| choice.replica_id != 0 || choice.fetch_id != 0);
-        Ok(())
+        Ok(Some(copies))
     }
 
     /// Ends the health warning about the earlier cluster, once all of that serves again.
@@ -128,10 +134,33 @@ impl ArchiveCalls {
         let timeline = &response.restored_timeline;
         if !timeline.is_empty()
             && response.keyspaces.iter().all(|entry| entry.new_revision > 0)
-            && let Some(reader) = self.fleet.archive.reader()
+            && let Some(reader) = self.archive.reader()
             && let Err(error) = reader.retire(timeline).await
         {
             response.warnings.push(format!("cannot retire timeline {timeline}: {error}; run the command again"));
+        }
+    }
+}
+
+/// What the members have replayed for one recovery. If that fails or is cancelled, they are told to delete it.
+pub(super) struct Copies {
+    steps: Arc<Steps>,
+    id: u64,
+    /// Each with the ID of its cluster.
+    holders: Vec<(u64, MemberAddress)>,
+}
+
+impl Copies {
+    /// Leaves them to the replicas, which may take them after the command has ended.
+    pub(super) fn keep(mut self) {
+        self.holders.clear();
+    }
+}
+
+impl Drop for Copies {
+    fn drop(&mut self) {
+        for (cluster_id, member) in self.holders.drain(..) {
+            self.steps.release_fetch(cluster_id, member, self.id);
         }
     }
 }

@@ -9,7 +9,7 @@ mod fork_order;
 use super::picture::{Picture, View};
 use super::plan::Plan;
 use super::plan::cluster::plan;
-use super::rpc::BULK_TIMEOUT;
+use super::rpc::{BULK_TIMEOUT, STEP_TIMEOUT};
 use super::steps::Steps;
 use super::views::own::OwnView;
 use super::views::scout::Scout;
@@ -31,8 +31,6 @@ use tokio::time::Instant;
 
 /// How many election timeouts the plan waits for elections to end.
 const SETTLE_ELECTIONS: u32 = 4;
-
-const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long the command waits for one more keyspace to serve, and how often it looks.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
@@ -81,9 +79,8 @@ impl Coordinator {
                 "the cluster has changed since that plan; run the command again".into(),
             ));
         }
-        let reads_archive = !plan.archive.takes.is_empty();
-        self.archive.fetch(&picture, &mut plan).await?;
-        if reads_archive && !is_restore {
+        let copies = self.archive.fetch(&picture, &mut plan).await?;
+        if copies.is_some() && !is_restore {
             self.check_still_needed(&request, &plan).await?;
         }
         let is_relative = |view: &&View| relation(&picture.own().standing, &view.standing) != Relation::Unrelated;
@@ -95,6 +92,9 @@ impl Coordinator {
             // A member that misses this resumes by itself.
             join_all(answered.map(|view| self.step(view, Step::Resume(survivor.member.id), STEP_TIMEOUT))).await;
             return Err(error);
+        }
+        if let Some(copies) = copies {
+            copies.keep();
         }
         let newest = &picture.views[plan.newest];
         let answered = relatives.into_iter().filter(|view| view.has_answered);

@@ -7,8 +7,10 @@
 use crate::cluster::catalog::CatalogEdit;
 use crate::cluster::membership;
 use crate::common::revision_clock::first_term;
+use crate::fleet::KeyspaceError;
+use crate::fleet::local_catalog::LocalCatalog;
 use crate::fleet::settings::invalid;
-use crate::fleet::{Fleet, KeyspaceError};
+use crate::keyspace::Group;
 use crate::released;
 use quorate_core::{MemberId, Revision};
 use quorate_proto::fleet_v1::{
@@ -16,18 +18,21 @@ use quorate_proto::fleet_v1::{
 };
 use quorate_storage::{REVISION_BUMP, bump_amount};
 use std::sync::Arc;
+use tokio::sync::Notify;
 
 /// Returns the log index of the change. Leader of the default keyspace only.
 pub(in crate::recovery) async fn record_survivors(
-    fleet: &Fleet,
+    cluster: &Group,
+    catalog: &LocalCatalog,
+    reconciler: &Notify,
     survivors: &SurvivorChoices,
 ) -> Result<u64, KeyspaceError> {
-    let edited = fleet.catalog.edit(|edit| {
+    let edited = catalog.edit(|edit| {
         dismiss(edit, &survivors.dismissed_replica_ids);
         for choice in &survivors.choices {
             let (record, survivor) = with_survivor(edit, choice)?;
             let holder = record.replicas.iter().find(|replica| replica.id == survivor);
-            let names = membership::published_attributes(&fleet.cluster().state.store);
+            let names = membership::published_attributes(&cluster.state.store);
             let from = holder.and_then(|holder| Some(names.get(&MemberId::new(holder.member_id))?.name.clone()));
             tracing::warn!(keyspace = record.name, from, "recovering a keyspace");
             let id = edit.allocate()?;
@@ -37,13 +42,13 @@ pub(in crate::recovery) async fn record_survivors(
                 recovery.fetch_id = choice.fetch_id;
                 recovery.is_restore = choice.is_restore;
                 let start = recovery.start.get_or_insert_default();
-                start.term = start.term.max(first_term(choice.revision_bump, fleet.env().wall_clock_ms()));
+                start.term = start.term.max(first_term(choice.revision_bump, cluster.state.env.wall_clock_ms()));
             }
             edit.put(&record);
         }
         Ok(())
     });
-    edited.await.inspect(|_| fleet.edited.notify_one())
+    edited.await.inspect(|_| reconciler.notify_one())
 }
 
 /// Has the reconciler take these replicas out of their groups. No other replica contains them, so they go to the trash.

@@ -3,9 +3,11 @@
 use crate::cluster::catalog::{Catalog, CatalogEdit};
 use crate::common::error::Error;
 use crate::common::revision_clock::first_term;
+use crate::common::settings::Settings;
 use crate::env::Env;
 use crate::fleet::recovered::new_fork;
-use crate::fleet::{DEFAULT_KEYSPACE, Fleet, KeyspaceError};
+use crate::fleet::{ArchiveAccess, DEFAULT_KEYSPACE, KeyspaceError};
+use crate::keyspace::Group;
 use crate::raft::{self, CatalogUpdate, Hold, MemberNode, NewTimeline};
 use crate::recovery::views::own::OwnView;
 use crate::released;
@@ -15,7 +17,7 @@ use quorate_core::MemberId;
 use quorate_proto::fleet_v1::{self as pb, Fork, ForkCause, ForkOrder, LogPosition, Standing};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -74,18 +76,21 @@ pub(in crate::recovery) fn continue_catalog(newer: Option<Catalog>, next_id: u32
 
 /// This member, as one of those whose default keyspace is recovered.
 pub(in crate::recovery) struct Participant {
-    pub fleet: Arc<Fleet>,
+    pub config: Arc<Settings>,
+    pub cluster: Arc<Group>,
+    pub archive: Arc<ArchiveAccess>,
+    pub is_contested: Arc<AtomicBool>,
     pub own: Arc<OwnView>,
     pub pause: PauseLock,
 }
 
 impl Participant {
     fn conflict(&self, cause: &str) -> KeyspaceError {
-        KeyspaceError::Placement(format!("member {} {cause}; run the command again", self.fleet.config.name))
+        KeyspaceError::Placement(format!("member {} {cause}; run the command again", self.config.name))
     }
 
     pub async fn begin_pause(&self, request: pb::Pause) -> Result<(), KeyspaceError> {
-        let cluster = self.fleet.cluster();
+        let cluster = &self.cluster;
         let lineage = &cluster.raft.lineage;
         let mut pause = self.pause.lock().await;
         let is_for_another = |pause: &Pause| pause.survivor != request.survivor_id && !pause.has_ended();
@@ -97,7 +102,7 @@ impl Participant {
         }
         *pause = Some(Pause { survivor: request.survivor_id, until: Instant::now() + PAUSE_TIMEOUT });
         lineage.set_hold(request.fork_id, Some(Hold::Paused));
-        self.fleet.is_contested.store(true, Ordering::Release);
+        self.is_contested.store(true, Ordering::Release);
         cluster.peers().timeline_alert.notify_one();
         Ok(())
     }
@@ -109,8 +114,8 @@ impl Participant {
 
     /// Makes this member the only voter of a new timeline. All other members stay, as learners.
     pub async fn fork(&self, order: ForkOrder) -> Result<(), KeyspaceError> {
-        let raft = &self.fleet.cluster().raft;
-        let env = self.fleet.env().as_ref();
+        let raft = &self.cluster.raft;
+        let env = self.cluster.state.env.as_ref();
         let mut pause = self.pause.lock().await;
         if raft.lineage.fork_id() != order.parent || raft.lineage.hold() != Some(Hold::Paused) {
             return Err(self.conflict("is no longer ready for this recovery"));
@@ -119,12 +124,12 @@ impl Participant {
         let newer = order.newest.filter(|newest| recency(newest.applied) > recency(own.last_log));
         let members =
             newer.as_ref().map_or_else(|| raft.latest_members(), |newer| Ok(raft::members_of(&newer.membership)?))?;
-        let me = MemberId::new(self.fleet.me());
+        let me = self.cluster.state.member;
         let mut nodes: BTreeMap<_, _> = members.into_iter().map(|member| (member.id, member.node)).collect();
-        let peer_urls = self.fleet.config.initial_advertise_peer_urls.clone();
+        let peer_urls = self.config.initial_advertise_peer_urls.clone();
         nodes.entry(me).or_insert(MemberNode { peer_urls, ..MemberNode::default() });
         // The sides of a split brain may have had different voters.
-        let voters_max = self.fleet.config.options.autopilot.as_ref().map_or(usize::MAX, |it| it.cluster_size);
+        let voters_max = self.config.options.autopilot.as_ref().map_or(usize::MAX, |it| it.cluster_size);
         let mut voters = 1;
         for (id, node) in &mut nodes {
             node.promote = *id != me && order.voter_ids.contains(&id.get()) && voters < voters_max;
@@ -134,7 +139,7 @@ impl Participant {
         let highest = order.highest.unwrap_or_default();
         let fork = fork_of_default(env, ForkCause::Recovered, highest, me, &nodes, order.revision_bump);
         let newer = newer.map(|newer| Catalog::from_rows(&newer.catalog)).transpose()?;
-        let archived = self.fleet.archive.take_fetched(order.fetch_id, DEFAULT_KEYSPACE, raft.lineage.stored())?;
+        let archived = self.archive.take_fetched(order.fetch_id, DEFAULT_KEYSPACE, raft.lineage.stored())?;
         if archived.is_none() && order.fetch_id != 0 {
             return Err(self.conflict("no longer has what it read from the backup"));
         }

@@ -4,8 +4,10 @@ use super::member_addresses;
 use super::rivals_file::RivalsFile;
 use crate::common::error::Error;
 use crate::common::ids::ReplicaId;
+use crate::common::settings::Settings;
 use crate::env::blocking;
-use crate::fleet::Fleet;
+use crate::fleet::replicas::Replicas;
+use crate::fleet::survey::ReplicaReporter;
 use crate::recovery::picture::{Picture, View};
 use crate::replica::Replica;
 use crate::timeline::history::{self, fork_id};
@@ -20,15 +22,22 @@ use tokio::time::Instant;
 const CHOSEN_ELECTIONS: u32 = 10;
 
 pub(in crate::recovery) struct OwnView {
-    fleet: Arc<Fleet>,
+    config: Arc<Settings>,
+    replicas: Arc<Replicas>,
+    reporter: Arc<ReplicaReporter>,
     rivals: Arc<RivalsFile>,
     /// When an operator made this member the survivor.
     chosen_at: Mutex<Option<Instant>>,
 }
 
 impl OwnView {
-    pub fn new(fleet: Arc<Fleet>, rivals: Arc<RivalsFile>) -> Self {
-        Self { fleet, rivals, chosen_at: Mutex::default() }
+    pub fn new(
+        config: Arc<Settings>,
+        replicas: Arc<Replicas>,
+        reporter: Arc<ReplicaReporter>,
+        rivals: Arc<RivalsFile>,
+    ) -> Self {
+        Self { config, replicas, reporter, rivals, chosen_at: Mutex::default() }
     }
 
     /// Notes that an operator has just made this member the survivor.
@@ -37,23 +46,27 @@ impl OwnView {
     }
 
     pub fn view(&self, is_detailed: bool) -> Result<MemberView, Error> {
-        let fleet = &self.fleet;
-        let peer_urls = fleet.config.initial_advertise_peer_urls.clone();
+        let default = &self.replicas.default;
+        let peer_urls = self.config.initial_advertise_peer_urls.clone();
         let mut view = MemberView {
-            member: Some(MemberAddress { id: fleet.me(), name: fleet.config.name.clone(), peer_urls }),
-            default_replica: Some(self.replica_view(&fleet.default, is_detailed)?),
+            member: Some(MemberAddress {
+                id: default.group.state.member.get(),
+                name: self.config.name.clone(),
+                peer_urls,
+            }),
+            default_replica: Some(self.replica_view(default, is_detailed)?),
             ..MemberView::default()
         };
         if is_detailed {
             // One unreadable replica must not hide the others.
             let named =
-                || fleet.replicas.named().iter().filter_map(|replica| self.replica_view(replica, true).ok()).collect();
+                || self.replicas.named().iter().filter_map(|replica| self.replica_view(replica, true).ok()).collect();
             view.named_replicas = blocking(named);
-            let state = fleet.reporter.cluster_state();
+            let state = self.reporter.cluster_state();
             view.membership = state.membership;
             view.catalog = state.catalog;
-            view.members = member_addresses(fleet.cluster())?;
-            view.report = Some(fleet.reporter.report(None)?);
+            view.members = member_addresses(&default.group)?;
+            view.report = Some(self.reporter.report(None)?);
         }
         Ok(view)
     }
@@ -64,7 +77,7 @@ impl OwnView {
         let standing = if is_detailed { lineage.stored().standing() } else { lineage.stored().brief_standing() };
         let standing = standing.map_err(Error::fatal)?;
         let leader = group.role().leader.filter(|leader| leader.get() != 0 && group.has_leader());
-        let grace = self.fleet.config.election_timeout * CHOSEN_ELECTIONS;
+        let grace = self.config.election_timeout * CHOSEN_ELECTIONS;
         let is_chosen =
             replica.kind().represents_member() && self.chosen_at.lock().is_some_and(|at| at.elapsed() < grace);
         let activity = if leader.is_some() && lineage.has_acknowledged_write() {
@@ -90,7 +103,7 @@ impl OwnView {
     /// Puts this member's view before `others`, and adds the rivals that it remembers and that did not answer.
     pub fn picture(&self, others: Vec<View>, is_detailed: bool) -> Result<Picture, Error> {
         let mut views =
-            vec![View::decode(self.view(is_detailed)?, Some(self.fleet.config.initial_advertise_peer_urls.clone()))?];
+            vec![View::decode(self.view(is_detailed)?, Some(self.config.initial_advertise_peer_urls.clone()))?];
         views.extend(others);
         let rivals = self.rivals.get();
         let current = views[0].fork_id();

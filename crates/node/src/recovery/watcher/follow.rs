@@ -6,21 +6,25 @@
 use crate::cluster::expulsion::{Expulsion, removed_message};
 use crate::common::error::Error;
 use crate::common::keyspace_kind::DEFAULT_KEYSPACE;
-use crate::data_dir::replicas::{StoredReplica, stored_replicas};
 use crate::env::blocking;
-use crate::fleet::Fleet;
-use crate::fleet::retire::Heirs;
+use crate::fleet::local_catalog::LocalCatalog;
+use crate::fleet::retire::{Heirs, Retirement};
+use crate::keyspace::Group;
 use crate::raft::Hold;
 use crate::recovery::picture::{Kin, Picture, View, is_free_in};
 use crate::timeline::history::{self, timeline_id};
 use crate::timeline::relation::{Relation, has_discarded};
+use crate::trash::Trash;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 const DISCARDED: &str = "`quorate recover --keep` chose another timeline";
 
 pub(in crate::recovery) struct Follower {
-    pub fleet: Arc<Fleet>,
+    pub cluster: Arc<Group>,
+    pub catalog: Arc<LocalCatalog>,
+    pub retirement: Arc<Retirement>,
+    pub trash: Arc<Trash>,
     pub expulsion: Expulsion,
     /// Held while this member coordinates a recovery.
     pub coordinating: Arc<tokio::sync::Mutex<()>>,
@@ -29,7 +33,7 @@ pub(in crate::recovery) struct Follower {
 impl Follower {
     /// Lets the held replica of the default keyspace take the snapshot of `later`, once that loses nothing.
     pub(super) async fn follow(&self, own: &View, later: &View, needs_trash: bool) -> Result<(), Error> {
-        let lineage = &self.fleet.cluster().raft.lineage;
+        let lineage = &self.cluster.raft.lineage;
         let admitting = Some(Hold::Following { fork_id: Some(later.fork_id()) });
         let is_same_cluster = later.standing.cluster_id == own.standing.cluster_id;
         let awaits_adoption = is_same_cluster && own.keyspaces_unknown_to(later).any(|record| later.can_adopt(record));
@@ -37,18 +41,18 @@ impl Follower {
             return Ok(());
         }
         if needs_trash && lineage.hold() != admitting {
-            blocking(|| self.fleet.trash.keep(DEFAULT_KEYSPACE, lineage.stored(), DISCARDED))?;
+            blocking(|| self.trash.keep(DEFAULT_KEYSPACE, lineage.stored(), DISCARDED))?;
         }
         let mut removal = None;
         if !later.includes(own) {
             // The operator's command may be running here.
             let Ok(_idle) = self.coordinating.try_lock() else { return Ok(()) };
             if has_discarded(&later.standing, &own.standing) {
-                for replica in stored_named_replicas(&self.fleet)? {
-                    self.fleet.retirement.retire(&replica, &Heirs::None(DISCARDED)).await?;
+                for replica in self.retirement.stored_named_replicas()? {
+                    self.retirement.retire(&replica, &Heirs::None(DISCARDED)).await?;
                 }
             }
-            removal = Some(removed_message(self.fleet.cluster().state.member));
+            removal = Some(removed_message(self.cluster.state.member));
         }
         // This comes last, because the member then accepts its removal from any peer.
         if lineage.hold() != admitting {
@@ -61,37 +65,31 @@ impl Follower {
         }
         Ok(())
     }
-}
 
-pub(in crate::recovery) fn stored_named_replicas(fleet: &Fleet) -> Result<Vec<StoredReplica>, Error> {
-    let mut replicas = blocking(|| stored_replicas(&fleet.config.data_dir, fleet.env().as_ref()))?;
-    replicas.retain(|replica| replica.id.kind().is_in_catalog());
-    Ok(replicas)
-}
-
-/// On the leader, lists the keyspaces of the members that are about to follow it.
-pub(super) async fn adopt_keyspaces(fleet: &Fleet, picture: &Picture, default: &Kin<'_>) -> Result<(), Error> {
-    let own = picture.own();
-    let mut records = BTreeMap::new();
-    for (position, view) in picture.views.iter().enumerate() {
-        if default.family.relation(0, position) == Relation::Superseded
-            && view.standing.cluster_id == own.standing.cluster_id
-        {
-            let adoptable = view.keyspaces_unknown_to(own).filter(|record| own.can_adopt(record));
-            records.extend(adoptable.map(|record| (&record.name, record)));
+    /// On the leader, lists the keyspaces of the members that are about to follow it.
+    pub(super) async fn adopt_keyspaces(&self, picture: &Picture, default: &Kin<'_>) -> Result<(), Error> {
+        let own = picture.own();
+        let mut records = BTreeMap::new();
+        for (position, view) in picture.views.iter().enumerate() {
+            if default.family.relation(0, position) == Relation::Superseded
+                && view.standing.cluster_id == own.standing.cluster_id
+            {
+                let adoptable = view.keyspaces_unknown_to(own).filter(|record| own.can_adopt(record));
+                records.extend(adoptable.map(|record| (&record.name, record)));
+            }
         }
-    }
-    if records.is_empty() || !own.leads() {
-        return Ok(());
-    }
-    let adopted = fleet.catalog.edit(|edit| {
-        let base = edit.base;
-        for record in records.values().filter(|record| is_free_in(base, record)) {
-            tracing::warn!(keyspace = record.name, "listing a keyspace that the catalog had lost");
-            edit.adopt(record);
+        if records.is_empty() || !own.leads() {
+            return Ok(());
         }
-        Ok(())
-    });
-    let outcome = tokio::time::timeout(fleet.cluster().options.write_timeout, adopted).await;
-    outcome.map_err(|_elapsed| Error::Timeout)?.map(drop).map_err(Error::fatal)
+        let adopted = self.catalog.edit(|edit| {
+            let base = edit.base;
+            for record in records.values().filter(|record| is_free_in(base, record)) {
+                tracing::warn!(keyspace = record.name, "listing a keyspace that the catalog had lost");
+                edit.adopt(record);
+            }
+            Ok(())
+        });
+        let outcome = tokio::time::timeout(self.cluster.options.write_timeout, adopted).await;
+        outcome.map_err(|_elapsed| Error::Timeout)?.map(drop).map_err(Error::fatal)
+    }
 }

@@ -13,16 +13,18 @@ use super::views::own::OwnView;
 use super::views::rivals_file::RivalsFile;
 use super::views::scout::Scout;
 use crate::common::error::Error;
+use crate::common::settings::Settings;
 use crate::env::blocking;
-use crate::fleet::Fleet;
+use crate::fleet::replicas::Replicas;
+use crate::keyspace::Group;
 use crate::raft::{self, Hold};
 use crate::timeline::course::Course;
 use crate::timeline::history;
-use follow::{Follower, adopt_keyspaces};
+use follow::Follower;
 use futures::future::join_all;
 use quorate_proto::fleet_v1::{History, Stamp};
 use round::Round;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use strangers::Strangers;
 
@@ -31,7 +33,11 @@ use strangers::Strangers;
 const CALM_ELECTIONS: u32 = 5;
 
 pub(crate) struct Watcher {
-    pub(super) fleet: Arc<Fleet>,
+    pub(super) config: Arc<Settings>,
+    pub(super) cluster: Arc<Group>,
+    pub(super) replicas: Arc<Replicas>,
+    pub(super) is_contested: Arc<AtomicBool>,
+    pub(super) has_started_replicas: Arc<AtomicBool>,
     pub(super) own: Arc<OwnView>,
     pub(super) scout: Arc<Scout>,
     pub(super) rivals: Arc<RivalsFile>,
@@ -43,11 +49,11 @@ pub(crate) struct Watcher {
 impl Watcher {
     /// Runs until the watcher is dropped.
     pub async fn run(watcher: Weak<Self>) {
-        let Some(fleet) = watcher.upgrade().map(|watcher| watcher.fleet.clone()) else { return };
-        let alert = fleet.cluster().peers().timeline_alert.clone();
-        let election = fleet.config.election_timeout;
-        let mut is_contested = fleet.is_contested.load(Ordering::Acquire);
-        drop(fleet);
+        let Some(started) = watcher.upgrade() else { return };
+        let alert = started.cluster.peers().timeline_alert.clone();
+        let election = started.config.election_timeout;
+        let mut is_contested = started.is_contested.load(Ordering::Acquire);
+        drop(started);
         let mut last_error = None;
         loop {
             let interval = if is_contested { election / 4 } else { election * CALM_ELECTIONS };
@@ -58,8 +64,8 @@ impl Watcher {
                 tracing::warn!(%error, "cannot settle this member's timeline yet");
             }
             last_error = error;
-            is_contested = watcher.fleet.is_contested.load(Ordering::Acquire);
-            let is_following = matches!(watcher.fleet.cluster().raft.lineage.hold(), Some(Hold::Following { .. }));
+            is_contested = watcher.is_contested.load(Ordering::Acquire);
+            let is_following = matches!(watcher.cluster.raft.lineage.hold(), Some(Hold::Following { .. }));
             drop(watcher);
             // A rival raises the alert with every message.
             tokio::time::sleep(if is_following { election / 10 } else { election / 2 }).await;
@@ -72,11 +78,10 @@ impl Watcher {
     }
 
     async fn compare_after(&self, is_alerted: bool) -> Result<(), Error> {
-        let fleet = &self.fleet;
-        let lineage = &fleet.cluster().raft.lineage;
+        let lineage = &self.cluster.raft.lineage;
         let before = (lineage.fork_id(), lineage.hold());
-        let has_started_replicas = fleet.has_started_replicas.load(Ordering::Acquire);
-        let is_calm = !is_alerted && !fleet.is_contested.load(Ordering::Acquire);
+        let has_started_replicas = self.has_started_replicas.load(Ordering::Acquire);
+        let is_calm = !is_alerted && !self.is_contested.load(Ordering::Acquire);
         let brief = if is_calm { self.scout.ask_briefly().await? } else { None };
         let is_detailed = brief.is_none();
         let others = match brief {
@@ -109,18 +114,19 @@ impl Watcher {
         // Whether two timelines are rivals also depends on their named keyspaces.
         let is_undecided = !has_started_replicas && default.dissenters().next().is_some();
         let obstacle = obstacle.or(before.1.clone().filter(|hold| is_undecided && *hold == Hold::Unchecked));
-        let mut round = Round::new(fleet, &self.rivals);
+        let mut round = Round::new(&self.replicas, &self.rivals);
         blocking(|| {
-            round.steer(&fleet.default, &default, course, obstacle);
+            round.steer(&self.replicas.default, &default, course, obstacle);
             round.steer_named(&picture, &default, successor);
         });
-        round.finish(has_started_replicas)?;
+        round.finish(has_started_replicas, &self.is_contested)?;
         drop(pause);
         if lineage.split_brain().is_some() {
             // Sides that have removed each other exchange no other messages.
             let unaware = default.dissenters().filter(|view| view.has_answered && !view.sees_split_brain());
             let timeline = history::timeline_id(history::of(&picture.own().standing));
-            let alerts: Vec<_> = unaware.map(|view| rpc::alert(fleet.env().as_ref(), view, timeline)).collect();
+            let alerts: Vec<_> =
+                unaware.map(|view| rpc::alert(self.cluster.state.env.as_ref(), view, timeline)).collect();
             join_all(alerts).await;
         }
         // The standing is final only if the replica had left its group before it was read.
@@ -129,14 +135,14 @@ impl Watcher {
             Course::Follow { replica, needs_trash } if is_final => {
                 self.follower.follow(picture.own(), &picture.views[replica], needs_trash).await
             }
-            Course::Serve | Course::Prevail => adopt_keyspaces(fleet, &picture, &default).await,
+            Course::Serve | Course::Prevail => self.follower.adopt_keyspaces(&picture, &default).await,
             Course::Follow { .. } | Course::StayOut(_) => Ok(()),
         }
     }
 
     /// Gives a cluster from before timelines its root, once every member has said that it knows no other.
     async fn begin_history(&self, picture: &Picture) -> Result<(), Error> {
-        let cluster = self.fleet.cluster();
+        let cluster = &self.cluster;
         let role = cluster.role();
         let own = &picture.own().standing;
         if !role.is_leader
@@ -155,7 +161,7 @@ impl Watcher {
             history::apply_stamp(&mut known, stamp, Default::default());
         }
         if known.root == 0 {
-            known.root = self.fleet.env().random_u64().max(1);
+            known.root = cluster.state.env.random_u64().max(1);
         }
         // The next round repeats a proposal that fails.
         let stamp = Stamp { history: Some(known), ..Stamp::default() };

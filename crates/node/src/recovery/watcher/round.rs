@@ -3,7 +3,7 @@
 use crate::common::error::Error;
 use crate::common::ids::ReplicaId;
 use crate::common::rare_path;
-use crate::fleet::Fleet;
+use crate::fleet::replicas::Replicas;
 use crate::raft::Hold;
 use crate::recovery::picture::{Kin, Picture, View};
 use crate::recovery::views::rivals_file::RivalsFile;
@@ -12,19 +12,19 @@ use crate::timeline::course::Course;
 use crate::timeline::history::{self, fork_id};
 use crate::timeline::relation::{Relation, relation};
 use quorate_proto::fleet_v1::{Activity, HeldReplica, Rivals};
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The holds of one comparison.
 pub(super) struct Round<'a> {
-    fleet: &'a Fleet,
+    replicas: &'a Replicas,
     file: &'a RivalsFile,
     rivals: Rivals,
     is_contested: bool,
 }
 
 impl<'a> Round<'a> {
-    pub fn new(fleet: &'a Fleet, file: &'a RivalsFile) -> Self {
-        Self { fleet, file, rivals: Rivals::default(), is_contested: false }
+    pub fn new(replicas: &'a Replicas, file: &'a RivalsFile) -> Self {
+        Self { replicas, file, rivals: Rivals::default(), is_contested: false }
     }
 
     /// `replica` is the first of `kin`. It gets the hold `obstacle` if its course lets it serve.
@@ -33,7 +33,7 @@ impl<'a> Round<'a> {
         let lineage = &replica.group.raft.lineage;
         let fork_id = fork_id(history::of(kin.family.replicas[0].standing));
         let is_split = matches!(course, Course::Prevail | Course::StayOut(_));
-        let split_brain = is_split.then(|| kin.split_brain(self.fleet.env().wall_clock_ms())).flatten();
+        let split_brain = is_split.then(|| kin.split_brain(replica.group.state.env.wall_clock_ms())).flatten();
         match (lineage.set_split_brain(split_brain.clone()), &split_brain) {
             (None, Some(description)) => tracing::error!(keyspace = replica.keyspace, "{description}"),
             (Some(_), None) => tracing::info!(keyspace = replica.keyspace, "this member no longer sees a split brain"),
@@ -79,7 +79,7 @@ impl<'a> Round<'a> {
     pub fn steer_named(&mut self, picture: &Picture, default: &Kin, successor: Option<&View>) {
         let own = picture.own();
         for view in own.named.values().filter(|view| !own.has_given_up(view)) {
-            let Some(replica) = self.fleet.replicas.get(ReplicaId::new(view.id)) else { continue };
+            let Some(replica) = self.replicas.get(ReplicaId::new(view.id)) else { continue };
             let kin = picture.named_kin(default, 0, &view.keyspace, view.keyspace_id);
             let is_given_up =
                 |later: &View| later.standing.cluster_id != own.standing.cluster_id || later.has_given_up(view);
@@ -95,11 +95,12 @@ impl<'a> Round<'a> {
         }
     }
 
-    pub fn finish(mut self, has_started_replicas: bool) -> Result<(), Error> {
+    /// Sets `is_contested` if a peer may be on another timeline.
+    pub fn finish(mut self, has_started_replicas: bool, is_contested: &AtomicBool) -> Result<(), Error> {
         // The replicas that are still to start have not been judged.
         if !has_started_replicas {
             let earlier = self.file.get();
-            let is_pending = |held: &&HeldReplica| self.fleet.replicas.get(ReplicaId::new(held.id)).is_none();
+            let is_pending = |held: &&HeldReplica| self.replicas.get(ReplicaId::new(held.id)).is_none();
             self.rivals.held.extend(earlier.held.iter().filter(is_pending));
             for view in &earlier.members {
                 if self.rivals.members.iter().all(|known| known.member != view.member) {
@@ -107,8 +108,7 @@ impl<'a> Round<'a> {
                 }
             }
         }
-        let is_contested = self.is_contested || !self.rivals.members.is_empty();
-        self.fleet.is_contested.store(is_contested, Ordering::Release);
+        is_contested.store(self.is_contested || !self.rivals.members.is_empty(), Ordering::Release);
         self.file.set(self.rivals)
     }
 }

@@ -3,17 +3,22 @@
 use crate::cluster::membership::published_attributes;
 use crate::common::error::Error;
 use crate::common::rare_path;
+use crate::common::settings::Settings;
 use crate::data_dir::error::DataDirError;
 use crate::data_dir::identity::DataIdentity;
-use crate::fleet::Fleet;
+use crate::keyspace::Group;
 use crate::recovery::picture::{Picture, View};
 use crate::recovery::views::member_addresses;
 use crate::timeline::relation::{Relation, relation};
+use parking_lot::Mutex;
 use quorate_core::Revision;
 use std::sync::Arc;
 
 pub(crate) struct Strangers {
-    pub(in crate::recovery) fleet: Arc<Fleet>,
+    pub(in crate::recovery) config: Arc<Settings>,
+    pub(in crate::recovery) cluster: Arc<Group>,
+    /// One description for each, which the health checks read.
+    pub(in crate::recovery) reports: Arc<Mutex<Vec<String>>>,
     pub(in crate::recovery) identity: DataIdentity,
 }
 
@@ -21,9 +26,9 @@ impl Strangers {
     /// Returns why this member must not serve, if a stranger is one of its founders. The founders of a new cluster wait
     /// for such a member too, but it may have been down then.
     pub(super) fn report(&self, picture: &Picture) -> Result<Option<String>, Error> {
-        let config = &self.fleet.config;
-        let store = &self.fleet.cluster().state.store;
-        let members = member_addresses(self.fleet.cluster())?;
+        let config = &self.config;
+        let store = &self.cluster.state.store;
+        let members = member_addresses(&self.cluster)?;
         let is_stranger = |view: &&View| relation(&picture.own().standing, &view.standing) == Relation::Unrelated;
         let mut reports = Vec::new();
         let mut obstacle = None;
@@ -49,27 +54,25 @@ impl Strangers {
             }
             reports.push(report);
         }
-        let earlier = std::mem::replace(&mut *self.fleet.strangers.lock(), reports.clone());
+        let earlier = std::mem::replace(&mut *self.reports.lock(), reports.clone());
         reports.iter().filter(|report| !earlier.contains(report)).for_each(|report| tracing::warn!("{report}"));
         Ok(obstacle)
     }
 
     /// The list applies only at the first start, which surprises an operator who means to grow the cluster with it.
     fn is_member_list_ignored(&self) -> Result<bool, Error> {
-        let config = &self.fleet.config;
+        let config = &self.config;
         let lists_others = config.initial_cluster.iter().any(|(name, _)| *name != config.name);
-        Ok(lists_others
-            && self.identity.initial_members.len() == 1
-            && member_addresses(self.fleet.cluster())?.len() <= 1)
+        Ok(lists_others && self.identity.initial_members.len() == 1 && member_addresses(&self.cluster)?.len() <= 1)
     }
 
     /// Fails if the other members in the ignored list have formed a cluster of their own. A server reports that in its
     /// health. The instances of a program would each use their own member, and could hold the same lock.
     pub fn check_listed_members(&self) -> Result<(), Error> {
-        if self.fleet.strangers.lock().is_empty() || !self.is_member_list_ignored()? {
+        if self.reports.lock().is_empty() || !self.is_member_list_ignored()? {
             return Ok(());
         }
-        Err(DataDirError::SecondDatabase { dir: self.fleet.config.data_dir.clone() }.into())
+        Err(DataDirError::SecondDatabase { dir: self.config.data_dir.clone() }.into())
     }
 
     pub fn warn_if_member_list_is_ignored(&self) -> Result<(), Error> {
