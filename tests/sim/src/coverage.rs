@@ -11,6 +11,7 @@ use tracing_subscriber::layer::Context;
 use tracing_subscriber::registry::LookupSpan;
 
 pub(crate) const INCOMING_SNAPSHOT: &str = "incoming snapshot";
+pub(crate) const DRILL: &str = "drill on a retired host";
 
 /// The paths that a run with `--mix` must reach.
 pub const REQUIRED: &[&str] = &[
@@ -22,6 +23,7 @@ pub const REQUIRED: &[&str] = &[
     "rollback",
     "recovery from the archive",
     "trash transfer",
+    DRILL,
     "relation Same",
     "relation Successor",
     "relation Winner",
@@ -49,6 +51,11 @@ pub fn reached() -> Vec<String> {
     COUNTS.lock().keys().cloned().collect()
 }
 
+/// Notes a path of the simulator itself.
+pub(crate) fn record(path: &str) {
+    *COUNTS.lock().entry(path.to_owned()).or_default() += 1;
+}
+
 pub(crate) fn count(path: &str) -> u64 {
     COUNTS.lock().get(path).copied().unwrap_or(0)
 }
@@ -57,6 +64,6 @@ struct Counter;
 
 impl<S: Subscriber> Layer<S> for Counter {
     fn on_event(&self, event: &Event<'_>, _context: Context<'_, S>) {
-        event.record(&mut |_: &Field, path: &dyn Debug| *COUNTS.lock().entry(format!("{path:?}")).or_default() += 1);
+        event.record(&mut |_: &Field, path: &dyn Debug| record(&format!("{path:?}")));
     }
 }

@@ -100,13 +100,18 @@ impl Run {
             return;
         }
         self.note(format!("run a clone of m{machine}"));
-        let [original, clone] = self.cluster.machines.get_disjoint_mut([machine, self.machines]).expect("two machines");
-        clone.disk = original.disk.copy();
-        clone.options = original.options.clone();
-        clone.backup.clone_from(&original.backup);
-        *clone.config_mut() = original.config_mut().clone();
+        self.configure_spare_like(machine);
+        self.cluster.machines[self.machines].disk = self.cluster.machines[machine].disk.copy();
         self.cluster.set_address(self.machines, address(self.machines));
         self.run_spare(Duration::from_secs(3));
+    }
+
+    /// Gives the spare machine the settings of a member.
+    pub(super) fn configure_spare_like(&mut self, machine: usize) {
+        let [original, spare] = self.cluster.machines.get_disjoint_mut([machine, self.machines]).expect("two machines");
+        spare.options = original.options.clone();
+        spare.backup.clone_from(&original.backup);
+        *spare.config_mut() = original.config_mut().clone();
     }
 
     /// Stops a machine, and gives its address to another database for a while.

@@ -3,6 +3,7 @@
 use super::Run;
 use super::checks::CONTACT;
 use crate::cluster::address;
+use crate::coverage;
 use crate::machine::paused_runtime;
 use quorate_backup::{Archive, Target};
 use quorate_core::{LeaseId, Put};
@@ -87,13 +88,8 @@ impl Run {
             Err("it still runs".into())
         });
         let drill = self.machines;
-        let member = &mut self.cluster.machines[retired];
-        let options = member.options.clone();
-        let config = member.config_mut().clone();
-        let machine = &mut self.cluster.machines[drill];
-        machine.options = options;
-        machine.backup = None;
-        *machine.config_mut() = config;
+        self.configure_spare_like(retired);
+        self.cluster.machines[drill].backup = None;
         self.cluster.set_address(drill, address(retired));
         self.make_founder(drill);
         let archive = paused_runtime().block_on(Archive::open_at(location, None)).expect("an archive");
@@ -104,6 +100,7 @@ impl Run {
             self.boot(drill);
             self.pass(Duration::from_secs(5));
             self.write_in_drill(drill);
+            coverage::record(coverage::DRILL);
             self.assert_keeps_serving((retired + 1) % self.machines, "a drill");
             self.cluster.machines[drill].kill();
         }
