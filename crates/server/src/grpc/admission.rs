@@ -111,12 +111,9 @@ impl<'a> Admission<'a> {
             return Ok(None);
         }
         let began = Instant::now();
-        let place = self.budget.writes.enter(self.remote, self.timeout()).await;
+        let place = self.budget.writes.enter_distant(self.remote, self.timeout(), || self.node.transit_time()).await;
         let waited = began.elapsed();
         stages::record(Stage::Queue, waited);
-        if waited >= Duration::from_millis(1) {
-            self.budget.writes.set_transit_time(self.node.transit_time());
-        }
         // The places became free because their writes have timed out. This one must not take as long again.
         if waited > self.timeout() / 2 && !self.node.has_leader() {
             return Err(status(Error::NoLeader));

@@ -10,7 +10,7 @@ mod turns;
 
 use crate::request::connection::Remote;
 use parking_lot::{Mutex, MutexGuard};
-use pressure::Pressure;
+use pressure::{Pressure, WINDOW};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
@@ -62,6 +62,7 @@ struct State {
     turns: Turns,
     pressure: Pressure,
     transit_time: Duration,
+    next_transit_reading: Instant,
 }
 
 impl Queue {
@@ -81,14 +82,14 @@ impl Queue {
     }
 
     fn new(places: Places) -> Self {
-        let state =
-            State { running: 0, turns: Turns::default(), pressure: Pressure::new(), transit_time: Duration::ZERO };
+        let state = State {
+            running: 0,
+            turns: Turns::default(),
+            pressure: Pressure::new(),
+            transit_time: Duration::ZERO,
+            next_transit_reading: Instant::now(),
+        };
         Self { places, state: Mutex::new(state) }
-    }
-
-    /// Sets how long a call holds its place only because the members are far apart.
-    pub fn set_transit_time(&self, transit_time: Duration) {
-        self.state.lock().transit_time = transit_time;
     }
 
     /// Whether no call holds a place or waits for one.
@@ -109,9 +110,24 @@ impl Queue {
     /// # Errors
     /// The queue is overloaded, or no place became free within `timeout`.
     pub async fn enter(&self, remote: Remote, timeout: Duration) -> Result<Place<'_>, Refusal> {
+        self.enter_distant(remote, timeout, || Duration::ZERO).await
+    }
+
+    /// As [`Self::enter`]. `transit_time` tells how long a call holds its place only because the members are far apart.
+    /// The queue asks it only while it has no free place.
+    pub async fn enter_distant(
+        &self,
+        remote: Remote,
+        timeout: Duration,
+        transit_time: impl FnOnce() -> Duration,
+    ) -> Result<Place<'_>, Refusal> {
         let ticket = {
             let mut state = self.lock();
-            if state.turns.len() == 0 && state.running < self.places(&state) {
+            if !self.has_free_place(&state) && Instant::now() >= state.next_transit_reading {
+                state.transit_time = transit_time();
+                state.next_transit_reading = Instant::now() + WINDOW;
+            }
+            if self.has_free_place(&state) {
                 self.set_running(&mut state, |running| running + 1);
                 return Ok(Place { queue: self, has_succeeded: false });
             }
@@ -125,6 +141,10 @@ impl Queue {
         };
         // Boxed so that it does not enlarge the future of every call.
         Box::pin(ticket.wait(timeout)).await
+    }
+
+    fn has_free_place(&self, state: &State) -> bool {
+        state.turns.len() == 0 && state.running < self.places(state)
     }
 
     fn check_locked(&self, state: &mut State, remote: Remote) -> Result<(), Refusal> {
@@ -141,29 +161,22 @@ impl Queue {
         state.pressure.is_overloaded() && state.turns.len() >= state.pressure.per_second().max(1)
     }
 
-    fn places_min(&self) -> usize {
-        match &self.places {
-            Places::One => 1,
-            Places::ByRate { busy_keyspaces } => {
-                (SHARED_PLACES / busy_keyspaces.load(Relaxed).max(1)).max(KEYSPACE_PLACES_MIN)
-            }
-        }
-    }
-
     fn short_length(&self) -> usize {
-        match self.places {
+        match &self.places {
             Places::One => 2,
-            Places::ByRate { .. } => SHORT_LENGTH_PER_PLACE * self.places_min(),
+            Places::ByRate { busy_keyspaces } => SHORT_LENGTH_PER_PLACE * places_min(busy_keyspaces.load(Relaxed)),
         }
     }
 
     fn places(&self, state: &State) -> usize {
         let Places::ByRate { busy_keyspaces } = &self.places else { return 1 };
-        let part = (WORK_MAX / busy_keyspaces.load(Relaxed).max(1) as u32).max(WORK_MIN);
+        let busy_keyspaces = busy_keyspaces.load(Relaxed);
+        let part = (WORK_MAX / busy_keyspaces.max(1) as u32).max(WORK_MIN);
         let work = (part + state.transit_time).min(WORK_MAX);
         // Until the rate is known, a distant keyspace would otherwise look overloaded.
         let for_distance = 1.0 + state.transit_time.min(WORK_MAX).div_duration_f32(WORK_MIN);
-        (state.pressure.per_second() as f32 * work.as_secs_f32()).max(self.places_min() as f32 * for_distance) as usize
+        let fewest = places_min(busy_keyspaces) as f32 * for_distance;
+        (state.pressure.per_second() as f32 * work.as_secs_f32()).max(fewest) as usize
     }
 
     fn set_running(&self, state: &mut State, change: impl FnOnce(usize) -> usize) {
@@ -207,6 +220,10 @@ impl Queue {
         }
         self.set_running(&mut state, |_| running);
     }
+}
+
+fn places_min(busy_keyspaces: usize) -> usize {
+    (SHARED_PLACES / busy_keyspaces.max(1)).max(KEYSPACE_PLACES_MIN)
 }
 
 /// A call that waits.

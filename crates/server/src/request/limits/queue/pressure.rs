@@ -6,7 +6,7 @@
 use std::time::Duration;
 use tokio::time::Instant;
 
-const WINDOW: Duration = Duration::from_millis(500);
+pub(super) const WINDOW: Duration = Duration::from_millis(500);
 
 /// For how many windows a queue must hold more than a second of work before any call is rejected.
 const LONG_WINDOWS_MAX: u32 = 3;

@@ -39,7 +39,7 @@ impl Member {
 
     async fn write(self: Arc<Self>, queue: Arc<Queue>, connection: u16) -> Outcome {
         let began = Instant::now();
-        let place = queue.enter(remote(connection), TIMEOUT).await;
+        let place = queue.enter_distant(remote(connection), TIMEOUT, || self.round_trip).await;
         let refusal = place.as_ref().err().copied();
         if let Ok(place) = place {
             self.stall(self.cost);
@@ -209,7 +209,6 @@ async fn an_election_is_no_overload() {
 async fn distance_is_no_overload() {
     let round_trip = Duration::from_millis(300);
     let queues = keyspaces(1);
-    queues[0].set_transit_time(round_trip);
     let outcomes = Member::distant(20_000, round_trip).offer(&queues, 1, 6000, 6).await;
     assert_eq!(refused(&outcomes).len(), 0);
     assert!(longest(&outcomes[outcomes.len() - 6000..]) < SECOND / 2);
@@ -233,7 +232,6 @@ async fn many_overloaded_keyspaces_keep_little_work_in_flight() {
 async fn many_distant_keyspaces_get_the_places_that_their_distance_needs() {
     let round_trip = Duration::from_millis(400);
     let queues = keyspaces(30);
-    queues.iter().for_each(|queue| queue.set_transit_time(round_trip));
     let outcomes = Member::distant(20_000, round_trip).offer(&queues, 1, 1200, 10).await;
     assert_eq!(refused(&outcomes).len(), 0);
     assert!(longest(&outcomes[outcomes.len() - 1200..]) < 2 * round_trip);
