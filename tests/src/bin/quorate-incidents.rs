@@ -41,7 +41,7 @@ struct Args {
     /// Leave the pauses out of the tables. Use this for a debug build or a busy machine.
     #[arg(long)]
     no_pauses: bool,
-    /// Also write the tables into the manual.
+    /// Also write the results into the manual. Its other rows stay as they are.
     #[arg(long)]
     publish: bool,
 }
