@@ -110,6 +110,8 @@ pub struct Cluster {
     pub(crate) members: ProcessCluster,
     client_ports: Vec<u16>,
     _relays: Vec<Relay>,
+    system: System,
+    flags: Vec<String>,
     /// What clients need to connect, if the cluster uses TLS.
     pub credentials: Option<Credentials>,
 }
@@ -147,7 +149,15 @@ impl Cluster {
         }
         members.bootstrap(|| system.command(&flags))?;
         let client_ports = members.members().map(|member| member.client.port()).collect();
-        Ok(Cluster { members, client_ports, _relays: relays, credentials })
+        Ok(Cluster { members, client_ports, _relays: relays, system: system.clone(), flags, credentials })
+    }
+
+    /// Starts a member that is down, and that has been added to the cluster anew.
+    pub fn join(&mut self, member: usize) -> Result<()> {
+        let mut command = self.system.command(&self.flags);
+        command.args(self.members.member(member).flags()).arg(self.members.initial_cluster_flag(0..self.members.len()));
+        command.arg("--initial-cluster-state=existing");
+        self.members.run(member, command)
     }
 
     fn processes(&self) -> impl Iterator<Item = &Process> {

@@ -8,7 +8,7 @@ use std::net::Ipv4Addr;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, anyhow};
 use hyper::body::Incoming;
 use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -56,6 +56,11 @@ impl Connection {
     /// The same connection, with calls that go to a named keyspace of Quorate.
     pub fn in_keyspace(&self, name: &str) -> Result<Connection> {
         Ok(Connection { keyspace: Some(name.parse()?), ..self.clone() })
+    }
+
+    /// Whether the connection has failed.
+    pub fn is_closed(&self) -> bool {
+        self.sender.is_closed()
     }
 
     /// The scheme and authority that requests on this connection carry.
@@ -122,12 +127,7 @@ pub async fn wait_until_serving(cluster: &Cluster, timeout: Duration) -> Result<
     for port in cluster.client_ports() {
         loop {
             cluster.check_alive()?;
-            let probe = tokio::time::timeout(Duration::from_secs(2), probe(cluster, *port)).await;
-            let error = match probe {
-                Ok(Ok(())) => break,
-                Ok(Err(error)) => error,
-                Err(_) => anyhow::anyhow!("no response within 2 s"),
-            };
+            let Err(error) = open_if_serving(*port, cluster.credentials.as_ref()).await else { break };
             if Instant::now() >= deadline {
                 return Err(error.context(format!("the member on port {port} is not ready after {timeout:?}")));
             }
@@ -137,8 +137,12 @@ pub async fn wait_until_serving(cluster: &Cluster, timeout: Duration) -> Result<
     Ok(())
 }
 
-async fn probe(cluster: &Cluster, port: u16) -> Result<()> {
-    let connection = Connection::open_with(port, cluster.credentials.as_ref()).await?;
-    connection.kv().range(RangeRequest { key: "probe".into(), ..Default::default() }).await?;
-    Ok(())
+/// Connects to a member, and checks that it serves a linearizable read.
+pub async fn open_if_serving(port: u16, credentials: Option<&Credentials>) -> Result<Connection> {
+    let open = async {
+        let connection = Connection::open_with(port, credentials).await?;
+        connection.kv().range(RangeRequest { key: "probe".into(), ..Default::default() }).await?;
+        Ok(connection)
+    };
+    tokio::time::timeout(Duration::from_secs(2), open).await.map_err(|_| anyhow!("no response within 2 s"))?
 }

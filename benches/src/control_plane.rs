@@ -12,22 +12,27 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
+use std::convert::Infallible;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt, stream};
 use quorate_proto::etcdserverpb::request_op::Request;
+use quorate_proto::etcdserverpb::response_op::Response;
 use quorate_proto::etcdserverpb::{
-    CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, WatchCreateRequest,
+    CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, WatchCreateRequest,
 };
 use tokio::time::{Instant, sleep, sleep_until};
+use tonic::Code;
 
+use crate::cluster::Cluster;
 use crate::connection::Connection;
 use crate::data::put_all;
+use crate::endpoints::{Endpoints, is_transient};
 use crate::kubernetes::if_unchanged;
-use crate::pods::node_lease;
+use crate::pods::{node_lease, pod};
 use crate::streams::Watchers;
 
 const LEASE_WRITES_PER_NODE_SECOND: f64 = 0.1;
@@ -36,13 +41,18 @@ const LEASE_WRITES_PER_POD_WRITE: u64 = 5;
 const WRITES_PER_POD: u64 = 5;
 const WATCHERS_PER_KIND: usize = 6;
 const PAGE_KEYS: i64 = 500;
+const WATCH_CACHE_PAGE_KEYS: i64 = 10_000;
+/// Further pods repeat the values of these, which are far more than a compression dictionary holds.
+const DISTINCT_PODS_MAX: u64 = 20_000;
+const STORES_INFLIGHT_MAX: usize = 4;
 const PODS: &str = "/registry/pods";
 const LEASES: &str = "/registry/leases";
 const WRITES_INFLIGHT_MAX: usize = 1000;
 const SATURATING_CLIENTS: usize = 64;
 
-const WRITE_P99_MAX: Duration = Duration::from_millis(50);
+const WRITE_P99_MAX: Duration = Duration::from_millis(100);
 const WATCH_LAG_MAX: Duration = Duration::from_secs(1);
+const LAST_EVENT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The result of one period at a fixed rate.
 #[derive(Debug)]
@@ -55,12 +65,14 @@ pub struct Period {
     pub write_p99: Duration,
     /// How long after the last write every watcher had every event.
     pub watch_lag: Duration,
+    /// The calls that failed and were repeated.
+    pub failed_calls: u64,
 }
 
 impl Period {
     /// Whether the store kept up.
     pub fn is_sustained(&self) -> bool {
-        self.write_p99 < WRITE_P99_MAX && self.watch_lag < WATCH_LAG_MAX
+        self.write_p99 < WRITE_P99_MAX && self.watch_lag < WATCH_LAG_MAX && self.failed_calls == 0
     }
 }
 
@@ -74,7 +86,7 @@ struct Object {
 
 /// The API servers of one cluster.
 pub struct ControlPlane {
-    connections: Vec<Connection>,
+    pub endpoints: Endpoints,
     /// The objects that no write is using, least recently written first.
     leases: RefCell<VecDeque<Object>>,
     pods: RefCell<VecDeque<Object>>,
@@ -83,74 +95,134 @@ pub struct ControlPlane {
 }
 
 impl ControlPlane {
-    /// Connects to each port, and stores the pods.
-    pub async fn start(ports: &[u16], pods: &[(Bytes, Bytes)]) -> Result<Self> {
+    /// Connects to each member, and stores this many pods.
+    pub async fn start(cluster: &Cluster, pods: u64) -> Result<Self> {
         let plane = Self {
-            connections: try_join_all(ports.iter().map(|port| Connection::open(*port))).await?,
+            endpoints: Endpoints::connect(cluster).await?,
             leases: RefCell::default(),
             pods: RefCell::default(),
             revision: Cell::new(0),
             writes: Cell::new(0),
         };
-        plane.pods.replace(plane.store(pods).await?);
+        let distinct: Vec<_> = (0..pods.min(DISTINCT_PODS_MAX)).map(|number| pod(number, 0)).collect();
+        let pairs =
+            (0..pods).zip(distinct.iter().cycle()).map(|(number, (key, value))| match number / DISTINCT_PODS_MAX {
+                0 => (key.clone(), value.clone()),
+                copy => ([key, format!("{copy:x}").as_bytes()].concat().into(), value.clone()),
+            });
+        plane.pods.replace(plane.store(&pairs.collect::<Vec<_>>()).await?);
         Ok(plane)
     }
 
-    async fn store(&self, pairs: &[(Bytes, Bytes)]) -> Result<VecDeque<Object>> {
-        let mut objects = VecDeque::new();
-        for pairs in pairs.chunks(64) {
-            let response = self.connections[0].kv().txn(put_all(pairs.iter().cloned(), 0)).await?;
-            let revision = response.into_inner().header.context("no header")?.revision;
-            self.revision.set(revision);
-            // The pods are at different points of their lives.
-            let numbered = pairs.iter().cloned().zip(0..);
-            objects.extend(numbered.map(|((key, value), writes)| Object { key, value, revision, writes }));
-        }
-        Ok(objects)
+    /// The revision of the latest write.
+    pub fn revision(&self) -> i64 {
+        self.revision.get()
     }
 
-    /// Runs the load of `nodes` for `length`.
-    pub async fn run(&self, nodes: u64, length: Duration) -> Result<Period> {
+    async fn store(&self, pairs: &[(Bytes, Bytes)]) -> Result<VecDeque<Object>> {
+        let stored = stream::iter(pairs.chunks(64)).map(async |pairs| {
+            let txn = put_all(pairs.iter().cloned(), 0);
+            let response = self.endpoints.call(0, async |connection| connection.kv().txn(txn.clone()).await).await?;
+            let revision = response.into_inner().header.context("no header")?.revision;
+            self.revision.set(self.revision().max(revision));
+            // The pods are at different points of their lives.
+            let numbered = pairs.iter().cloned().zip(0..);
+            anyhow::Ok(
+                numbered.map(|((key, value), writes)| Object { key, value, revision, writes }).collect::<Vec<_>>(),
+            )
+        });
+        Ok(stored.buffered(STORES_INFLIGHT_MAX).try_concat().await?.into())
+    }
+
+    /// Stores the leases that `nodes` still lack.
+    pub async fn add_nodes(&self, nodes: u64) -> Result<()> {
         let missing = self.leases.borrow().len() as u64..nodes.max(WRITES_INFLIGHT_MAX as u64);
         let added = self.store(&missing.map(node_lease).collect::<Vec<_>>()).await?;
         self.leases.borrow_mut().extend(added);
-        let mut watchers = Vec::new();
-        for (kind, connection) in [LEASES, PODS].repeat(WATCHERS_PER_KIND).iter().zip(self.connections.iter().cycle()) {
-            let RangeRequest { key, range_end, .. } = list(kind);
-            let start_revision = self.revision.get() + 1;
-            let create = WatchCreateRequest { key, range_end, start_revision, prev_kv: true, ..Default::default() };
-            watchers.push(Watchers::open(connection, create, 1).await?);
-        }
+        Ok(())
+    }
+
+    /// Runs the load of `nodes` for `length`, beginning with a compaction.
+    pub async fn run(&self, nodes: u64, length: Duration) -> Result<Period> {
+        self.add_nodes(nodes).await?;
+        let failed_before = self.endpoints.failed_calls();
+        let mut latencies = Vec::new();
+        let write = self.write_on_schedule(nodes, length, |due| latencies.push(due.elapsed()));
+        let work = async { tokio::try_join!(self.compact_to(self.revision()), write).map(drop) };
+        let watch_lag = self.beside_readers(work).await?;
+        latencies.sort();
+        Ok(Period {
+            writes: latencies.len() as u32,
+            write_p50: latencies[latencies.len() / 2],
+            write_p99: latencies[latencies.len() * 99 / 100],
+            watch_lag,
+            failed_calls: self.endpoints.failed_calls() - failed_before,
+        })
+    }
+
+    /// Runs the watches and the list during `work`, whose writes must each change one key. Returns how long afterwards
+    /// every watcher had every event, and fails if one is missing.
+    pub async fn beside_readers(&self, work: impl Future<Output = Result<()>>) -> Result<Duration> {
+        let start = self.revision();
         let events = Cell::new(0);
-        let count_events = async |mut watcher: Watchers| -> Result<()> {
-            loop {
-                let received = watcher.next_events().await?;
-                events.set(events.get() + received);
-            }
-        };
-        let write = async {
-            let ((), mut latencies) = tokio::try_join!(self.compact(), self.write_on_schedule(nodes, length))?;
+        let mut watches = Vec::new();
+        for (turn, kind) in [LEASES, PODS].repeat(WATCHERS_PER_KIND).into_iter().enumerate() {
+            watches.push(self.count_events(turn, kind, self.watch(turn, kind, start).await?, start, &events));
+        }
+        let finish = async {
+            work.await?;
             let ended = Instant::now();
-            while events.get() < latencies.len() * WATCHERS_PER_KIND && ended.elapsed() < WATCH_LAG_MAX {
+            let expected = (self.revision() - start) as usize * WATCHERS_PER_KIND;
+            while events.get() < expected && ended.elapsed() < LAST_EVENT_TIMEOUT {
                 sleep(Duration::from_millis(1)).await;
             }
-            latencies.sort();
-            Ok(Period {
-                writes: latencies.len() as u32,
-                write_p50: latencies[latencies.len() / 2],
-                write_p99: latencies[latencies.len() * 99 / 100],
-                watch_lag: ended.elapsed(),
-            })
+            ensure!(events.get() == expected, "the watchers have {} events instead of {expected}", events.get());
+            Ok(ended.elapsed())
         };
-        let read = async { tokio::try_join!(try_join_all(watchers.into_iter().map(count_events)), self.list_pods()) };
         tokio::select! {
-            period = write => period,
-            Err(error) = read => Err(error),
+            lag = finish => lag,
+            Err(error) = try_join_all(watches) => Err(error),
+            Err(error) = self.list_pods_slowly() => Err(error),
+            never = self.endpoints.reconnect() => match never {},
         }
     }
 
-    /// Returns the latencies, of which there is at least one. Gives up the writes that have not started in time.
-    async fn write_on_schedule(&self, nodes: u64, length: Duration) -> Result<Vec<Duration>> {
+    async fn watch(&self, turn: usize, kind: &str, after: i64) -> Result<Watchers> {
+        let RangeRequest { key, range_end, .. } = list(kind, PAGE_KEYS);
+        let create =
+            WatchCreateRequest { key, range_end, start_revision: after + 1, prev_kv: true, ..Default::default() };
+        self.endpoints.call(turn, async |connection| Watchers::open(&connection, create.clone(), 1).await).await
+    }
+
+    /// Resumes on another member if the stream breaks.
+    async fn count_events(
+        &self,
+        turn: usize,
+        kind: &str,
+        mut watcher: Watchers,
+        mut revision: i64,
+        count: &Cell<usize>,
+    ) -> Result<Infallible> {
+        loop {
+            match watcher.next_events().await {
+                Ok(events) => {
+                    count.set(count.get() + events.len());
+                    revision = events.last().and_then(|event| event.kv.as_ref()).map_or(revision, |kv| kv.mod_revision);
+                }
+                Err(status) if is_transient(&status) => watcher = self.watch(turn, kind, revision).await?,
+                Err(status) => return Err(status.into()),
+            }
+        }
+    }
+
+    /// Calls `finished` after each write, of which there is at least one, with the time at which it was due. Gives up the
+    /// writes that have not started in time.
+    pub async fn write_on_schedule(
+        &self,
+        nodes: u64,
+        length: Duration,
+        mut finished: impl FnMut(Instant),
+    ) -> Result<()> {
         let rate = nodes as f64 * LEASE_WRITES_PER_NODE_SECOND * (1.0 + 1.0 / LEASE_WRITES_PER_POD_WRITE as f64);
         let start = Instant::now();
         let schedule = (0..).take_while(|number| *number == 0 || start.elapsed() < length);
@@ -162,8 +234,8 @@ impl ControlPlane {
             }
             due
         });
-        let writes = due.map(async |due| self.write().await.map(|()| due.elapsed()));
-        writes.buffer_unordered(WRITES_INFLIGHT_MAX).try_collect().await
+        let writes = due.map(async |due| self.write().await.map(|()| due));
+        writes.buffer_unordered(WRITES_INFLIGHT_MAX).map_ok(&mut finished).try_collect().await
     }
 
     /// Writes as fast as possible, without readers, and returns the writes per second. Call [`Self::run`] first.
@@ -175,10 +247,10 @@ impl ControlPlane {
         Ok((self.writes.get() - writes_before) as f64 / start.elapsed().as_secs_f64())
     }
 
-    /// Compacts everything that has been written, and waits until one member has removed it.
-    pub async fn compact(&self) -> Result<()> {
-        let request = CompactionRequest { revision: self.revision.get(), physical: true };
-        Ok(self.connections[0].kv().compact(request).await.map(drop)?)
+    /// Compacts the history, and waits until one member has removed it.
+    pub async fn compact_to(&self, revision: i64) -> Result<()> {
+        let request = CompactionRequest { revision, physical: true };
+        self.endpoints.call(0, async |connection| connection.kv().compact(request).await).await.map(drop)
     }
 
     async fn write(&self) -> Result<()> {
@@ -195,37 +267,63 @@ impl ControlPlane {
         } else {
             Request::RequestPut(PutRequest { key, value: object.value.clone(), ..Default::default() })
         };
-        let mut kv = self.connections[round as usize % self.connections.len()].kv();
-        let response = kv.txn(if_unchanged(object.key.clone(), object.revision, write)).await?.into_inner();
-        let revision = response.header.filter(|_| response.succeeded).context("a conditional write failed")?.revision;
-        self.revision.set(self.revision.get().max(revision));
-        object.revision = if deletes { 0 } else { revision };
+        let txn = if_unchanged(object.key.clone(), object.revision, write);
+        let attempts = Cell::new(0);
+        let attempt = async |connection: Connection| {
+            attempts.set(attempts.get() + 1);
+            connection.kv().txn(txn.clone()).await
+        };
+        let response = self.endpoints.call(round as usize, attempt).await?.into_inner();
+        // Nobody else writes the key, so only an attempt whose response was lost can have changed it.
+        ensure!(response.succeeded || attempts.get() > 1, "a conditional write failed");
+        let revision = response.header.context("no header")?.revision;
+        self.revision.set(self.revision().max(revision));
+        object.revision = match response.responses.into_iter().find_map(|op| op.response) {
+            Some(Response::ResponseRange(current)) => current.kvs.first().map_or(0, |kv| kv.mod_revision),
+            _ if deletes => 0,
+            _ => revision,
+        };
         queue.borrow_mut().push_back(object);
         Ok(())
     }
 
-    async fn list_pods(&self) -> Result<()> {
-        let mut request = list(PODS);
-        for connection in self.connections.iter().cycle() {
+    async fn list_pods_slowly(&self) -> Result<Infallible> {
+        let mut next = None;
+        let mut turn = 0;
+        loop {
             sleep(Duration::from_secs(1)).await;
-            let page = connection.kv().range(request.clone()).await?.into_inner();
-            match page.kvs.last().filter(|_| page.more) {
-                Some(last) => {
-                    request.key = [&last.key, &b"\0"[..]].concat().into();
-                    if request.revision == 0 {
-                        request.revision = page.header.context("no header")?.revision;
-                    }
-                }
-                None => request = list(PODS),
-            }
+            let request = next.take().unwrap_or_else(|| list(PODS, PAGE_KEYS));
+            let read = async |connection: Connection| match connection.kv().range(request.clone()).await {
+                Ok(page) => Ok(next_page(&request, page.get_ref())),
+                // With many pods, the list's revision is compacted before its end.
+                Err(status) if status.code() == Code::OutOfRange => Ok(None),
+                Err(status) => Err(status),
+            };
+            next = self.endpoints.call(turn, read).await?;
+            turn += 1;
         }
-        Ok(())
     }
 }
 
-fn list(kind: &str) -> RangeRequest {
+/// Reads every pod, as an API server does to fill its watch cache.
+pub async fn list_all_pods(connection: &Connection) -> Result<()> {
+    let mut next = Some(list(PODS, WATCH_CACHE_PAGE_KEYS));
+    while let Some(request) = next {
+        next = next_page(&request, connection.kv().range(request.clone()).await?.get_ref());
+    }
+    Ok(())
+}
+
+fn list(kind: &str, limit: i64) -> RangeRequest {
     let [key, range_end] = ['/', '0'].map(|last| format!("{kind}{last}").into());
-    RangeRequest { key, range_end, limit: PAGE_KEYS, ..Default::default() }
+    RangeRequest { key, range_end, limit, ..Default::default() }
+}
+
+/// All pages have the revision of the first.
+fn next_page(request: &RangeRequest, page: &RangeResponse) -> Option<RangeRequest> {
+    let last = page.kvs.last().filter(|_| page.more)?;
+    let revision = if request.revision == 0 { page.header.as_ref()?.revision } else { request.revision };
+    Some(RangeRequest { key: [&last.key, &b"\0"[..]].concat().into(), revision, ..request.clone() })
 }
 
 #[cfg(test)]
@@ -233,20 +331,18 @@ mod nightly {
     use quorate_testkit::{Server, recent_etcd, skip};
 
     use super::*;
-    use crate::cluster::{Cluster, Network, System};
+    use crate::cluster::{Network, System};
     use crate::connection::wait_until_serving;
-    use crate::pods::pod;
 
     #[tokio::test]
     async fn the_load_of_a_control_plane_runs_on_both_systems() {
         let Some(etcd) = recent_etcd("etcd") else { return skip("etcd (cargo xtask install-tools)") };
-        let pods: Vec<_> = (0..100).map(|number| pod(number, 0)).collect();
         for server in [Server::find().expect("a server").binary(), &etcd] {
             let dir = tempfile::tempdir().expect("a temporary directory");
             let cluster =
                 Cluster::start_with(&System::new(server, &[]), dir.path(), 1, Network::Plain).expect("a member");
             wait_until_serving(&cluster, Duration::from_secs(60)).await.expect("it serves");
-            let plane = ControlPlane::start(cluster.client_ports(), &pods).await.expect("the pods");
+            let plane = ControlPlane::start(&cluster, 100).await.expect("the pods");
             assert!(plane.run(500, Duration::from_secs(2)).await.expect("a period").write_p99 > Duration::ZERO);
             assert!(plane.saturate(Duration::from_secs(1)).await.expect("writes") > 0.0);
         }

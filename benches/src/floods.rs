@@ -75,7 +75,7 @@ impl Flood {
                     Flood::Watches if number > 0 => {
                         let mut watchers = Watchers::open(&connection, data.watch(), 20).await?;
                         loop {
-                            count(watchers.next_events().await?);
+                            count(watchers.next_events().await?.len());
                         }
                     }
                     Flood::Puts | Flood::Watches => count(write(1).await?),

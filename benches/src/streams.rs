@@ -4,14 +4,14 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::LazyLock;
 
-use anyhow::{Context, Result, bail};
 use quorate_proto::etcdserverpb::watch_client::WatchClient;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+use quorate_proto::mvccpb::Event;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::Streaming;
+use tonic::{Status, Streaming};
 
 use crate::connection::Connection;
 use crate::load::{Tally, Window};
@@ -33,6 +33,10 @@ fn age_us(value: &[u8]) -> u64 {
     value.first_chunk().map_or(0, |stamp| now.saturating_sub(u64::from_be_bytes(*stamp)))
 }
 
+fn ended() -> Status {
+    Status::unavailable("the watch stream ended")
+}
+
 /// A stream of established watchers.
 pub struct Watchers {
     // Kept open, because the server closes the stream when the request side ends.
@@ -45,30 +49,37 @@ impl Watchers {
     ///
     /// # Errors
     /// If the stream fails or the server rejects a watch.
-    pub async fn open(connection: &Connection, create: WatchCreateRequest, count: usize) -> Result<Watchers> {
+    pub async fn open(connection: &Connection, create: WatchCreateRequest, count: usize) -> Result<Watchers, Status> {
         let (requests, receiver) = mpsc::channel(count.max(1));
         for _ in 0..count {
-            requests.send(WatchRequest { request_union: Some(RequestUnion::CreateRequest(create.clone())) }).await?;
+            let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create.clone())) };
+            requests.try_send(request).expect("room for every request");
         }
         let mut client = WatchClient::with_origin(connection.clone(), connection.origin());
         // Responses for many watchers can exceed the default limit.
         client = client.max_decoding_message_size(64 << 20);
-        let mut responses = client.watch(ReceiverStream::new(receiver)).await.context("watch stream")?.into_inner();
+        let mut responses = client.watch(ReceiverStream::new(receiver)).await?.into_inner();
         let mut created = 0;
         while created < count {
-            let response = responses.message().await?.context("the watch stream ended")?;
+            let response = responses.message().await?.ok_or_else(ended)?;
             if response.canceled {
-                bail!("a watch was rejected: {}", response.cancel_reason);
+                return Err(Status::aborted(format!("a watch was rejected: {}", response.cancel_reason)));
             }
             created += usize::from(response.created);
         }
         Ok(Watchers { _requests: requests, responses })
     }
 
-    /// Waits for the next response, and returns its number of events.
-    pub async fn next_events(&mut self) -> Result<usize> {
-        let response = self.responses.message().await?.filter(|response| !response.canceled);
-        Ok(response.context("the watch has ended")?.events.len())
+    /// Waits for the next response, and returns its events.
+    pub async fn next_events(&mut self) -> Result<Vec<Event>, Status> {
+        let response = self.responses.message().await?.ok_or_else(ended)?;
+        if response.canceled {
+            let WatchResponse { cancel_reason, compact_revision, .. } = response;
+            return Err(Status::aborted(format!(
+                "a watch was canceled: {cancel_reason:?}, compacted to {compact_revision}"
+            )));
+        }
+        Ok(response.events)
     }
 
     /// Counts events into `tally` until the stream ends.
@@ -89,7 +100,7 @@ impl Watchers {
                 }
             }
             if response.canceled {
-                tally.fail(&tonic::Status::aborted("a watcher was canceled"));
+                tally.fail(&Status::aborted("a watcher was canceled"));
             }
         }
     }

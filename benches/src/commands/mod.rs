@@ -7,6 +7,7 @@ mod count;
 mod embedded;
 mod engine;
 mod fleet;
+mod hour;
 mod index;
 mod nodes;
 mod revert;
@@ -36,6 +37,7 @@ enum Command {
     Embedded(embedded::Args),
     Engine(engine::Args),
     Fleet(fleet::Args),
+    Hour(hour::Args),
     Index(index::Args),
     Nodes(nodes::Args),
     Revert(revert::Args),
@@ -53,6 +55,7 @@ impl CommandLine {
             Command::Embedded(args) => embedded::run(args)?,
             Command::Engine(args) => engine::run(args),
             Command::Fleet(args) => fleet::run(args)?,
+            Command::Hour(args) => hour::run(args)?,
             Command::Index(args) => index::run(args),
             Command::Nodes(args) => nodes::run(args)?,
             Command::Revert(args) => revert::run(args)?,

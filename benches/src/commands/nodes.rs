@@ -10,13 +10,12 @@ use crate::cluster::{Cluster, Network, System};
 use crate::connection::wait_until_serving;
 use crate::control_plane::ControlPlane;
 use crate::figure::{self, Figure};
-use crate::pods::pod;
 
 /// The search ends when the bounds are within this factor of each other.
 const PRECISION: f64 = 1.2;
 const NODES_MIN: u64 = 100;
 
-/// Find the largest number of nodes with a write p99 under 50 ms.
+/// Find the largest number of nodes with a write p99 under 100 ms.
 #[derive(Parser)]
 pub struct Args {
     /// Server binaries, such as quorate and etcd
@@ -41,7 +40,6 @@ pub struct Args {
 
 #[tokio::main(flavor = "current_thread")]
 pub async fn run(args: Args) -> Result<()> {
-    let pods: Vec<_> = (0..args.pods).map(|number| pod(number, 0)).collect();
     let length = Duration::from_secs(args.seconds);
     for bin in &args.bins {
         let system = System::new(bin, &[]).with_large_quota();
@@ -50,7 +48,7 @@ pub async fn run(args: Args) -> Result<()> {
         let dir = tempfile::tempdir_in(std::env::current_dir()?)?;
         let cluster = Cluster::start_with(&system, dir.path(), args.members.into(), Network::Plain)?;
         wait_until_serving(&cluster, Duration::from_secs(60)).await?;
-        let plane = ControlPlane::start(cluster.client_ports(), &pods).await?;
+        let plane = ControlPlane::start(&cluster, args.pods).await?;
         // The store is still writing the pods to its disk.
         plane.run(args.nodes[0], length.min(Duration::from_secs(6))).await?;
         if args.no_search {
@@ -62,9 +60,9 @@ pub async fn run(args: Args) -> Result<()> {
         let nodes = search(&system, &cluster, &plane, args.nodes[0], length).await?;
         figure::report(&system.name, "search", &[Figure::count("nodes sustained", nodes)])?;
 
-        plane.compact().await?;
+        plane.compact_to(plane.revision()).await?;
         let alone = plane.saturate(length).await?;
-        let ((), compacting) = tokio::try_join!(plane.compact(), plane.saturate(length))?;
+        let ((), compacting) = tokio::try_join!(plane.compact_to(plane.revision()), plane.saturate(length))?;
         let figures = [Figure::new("alone", alone, "ops/s"), Figure::new("while compacting", compacting, "ops/s")];
         figure::report(&system.name, "saturating writes", &figures)?;
     }
@@ -80,6 +78,7 @@ async fn trial(system: &System, cluster: &Cluster, plane: &ControlPlane, nodes: 
         Figure::time("write p50", period.write_p50),
         Figure::time("write p99", period.write_p99),
         Figure::time("watch lag", period.watch_lag),
+        Figure::count("errors", period.failed_calls),
         Figure::new("CPU", cpu.div_duration_f64(length), "cores"),
         Figure::time("CPU per write", cpu / period.writes),
         Figure::size("peak RSS", cluster.peak_rss_bytes()?),

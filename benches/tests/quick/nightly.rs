@@ -140,3 +140,23 @@ fn a_server_that_fails_is_reported_and_its_peer_is_still_measured() {
     let values = &report["scenarios"]["figures"][0]["sizes"][0]["values"];
     assert!(values[0].is_null() && values[1].is_number(), "{output}");
 }
+
+#[test]
+fn a_long_run_has_every_event_and_draws_its_chart() {
+    let Some(server) = std::env::var_os("QUORATE_BIN") else { return skip("QUORATE_BIN") };
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mut command = Command::new(env!("CARGO_BIN_EXE_quorate-bench"));
+    command.current_dir(&dir).arg("hour").arg(server).args([
+        "--pods=1000",
+        "--nodes=200",
+        "--seconds=60",
+        "--chart=out.svg",
+    ]);
+    let output = command.output().expect("the benchmark starts");
+    assert!(output.status.success(), "{output:?}");
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    for figure in ["usual p99", "compaction:", "full list:", "killed leader:", "replaced member:", "disk: growth"] {
+        assert!(stdout.contains(figure), "{stdout}");
+    }
+    assert!(std::fs::read_to_string(dir.path().join("out.svg")).expect("a chart").ends_with("</svg>\n"));
+}

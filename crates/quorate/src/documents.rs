@@ -27,6 +27,7 @@ const DEV_TOOLS: &[&str] = &[
     "tests/src/bin/quorate-chaos.rs",
     "benches/src/commands/compare.rs",
     "benches/src/commands/backup.rs",
+    "benches/src/commands/hour.rs",
     "benches/src/commands/space.rs",
 ];
 
