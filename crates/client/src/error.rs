@@ -174,6 +174,12 @@ impl Error {
         self.code() == Some(Code::Unimplemented)
     }
 
+    /// Whether an outage or an overload has caused it, so that an idempotent call may be repeated.
+    pub(crate) fn is_transient(&self) -> bool {
+        matches!(self, Error::Unavailable { .. } | Error::UnknownOutcome { .. })
+            || matches!(self, Error::Rejected { message, .. } if message.starts_with(text::TOO_MANY_REQUESTS))
+    }
+
     fn is_rejected_with(&self, text: &str) -> bool {
         matches!(self, Error::Rejected { message, .. } if message == text)
     }
@@ -222,6 +228,7 @@ pub(crate) mod text {
     pub const LEASE_NOT_FOUND: &str = "etcdserver: requested lease not found";
     pub const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
     pub const NO_LEADER: &str = "etcdserver: no leader";
+    pub const TOO_MANY_REQUESTS: &str = "etcdserver: too many requests";
     pub const LEARNER: &str = "etcdserver: rpc not supported for learner";
     pub const INVALID_TOKEN: &str = "etcdserver: invalid auth token";
     pub const AUTH_OLD_REVISION: &str = "etcdserver: revision of auth store is old";

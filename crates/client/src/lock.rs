@@ -7,7 +7,8 @@ impl Session {
     /// Waits until this call holds the lock `name`.
     ///
     /// Calls acquire the lock in order of arrival. The lock is not reentrant: a second call on the same session also
-    /// waits. There is no timeout while the session is alive. Dropping the future leaves the queue.
+    /// waits. There is no timeout while the session is alive, and the call outlasts outages and overloads. Dropping the
+    /// future leaves the queue.
     ///
     /// Every key under `name/` counts as a waiter, so keep data and other locks out of that prefix.
     ///

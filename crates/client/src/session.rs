@@ -236,7 +236,7 @@ impl QueueEntry {
                 self.unresolved_puts -= 1;
             }
             match outcome {
-                Err(Error::Unavailable { .. } | Error::UnknownOutcome { .. }) => backoff.wait().await,
+                Err(error) if error.is_transient() => backoff.wait().await,
                 outcome => break outcome.map_err(|error| self.map_lease_error(error))?,
             }
         };
@@ -380,8 +380,7 @@ impl KeyCleanup {
                         }
                         backoff.wait().await;
                     }
-                    // The rejection may be transient, like "too many requests", and other waiters are blocked on this
-                    // key.
+                    // The cause may be mended, like a missing permission, and other waiters are blocked on this key.
                     Err(error) => {
                         tracing::debug!(%error, "failed to delete session key; retrying");
                         sleep(Backoff::BACKGROUND.longest()).await;
@@ -405,15 +404,15 @@ pub(crate) fn queue_prefix(name: &[u8]) -> Vec<u8> {
     [name, b"/"].concat()
 }
 
-/// Retries an idempotent call while the cluster is unavailable. Waiting for a lock has no timeout, so it outlasts
-/// outages.
+/// Retries an idempotent call while the cluster is unavailable or overloaded. Waiting for a lock has no timeout, so it
+/// outlasts both.
 async fn retry_until_available<T, F: Future<Output = Result<T, Error>>>(
     mut call: impl FnMut() -> F,
 ) -> Result<T, Error> {
     let mut backoff = Backoff::REQUEST.with_jitter(rand::random());
     loop {
         match call().await {
-            Err(Error::Unavailable { .. } | Error::UnknownOutcome { .. }) => backoff.wait().await,
+            Err(error) if error.is_transient() => backoff.wait().await,
             outcome => return outcome,
         }
     }

@@ -1,8 +1,9 @@
 //! A member's limits and roles spare the calls that keep an application alive, and tell clients what to do.
 
+use std::cell::Cell;
 use std::time::Duration;
 
-use futures::future::try_join_all;
+use futures::future::{join_all, try_join_all};
 use quorate_client::{ConnectOptions, KeyspaceOptions};
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest, WatchCreateRequest, WatchRequest};
@@ -85,6 +86,45 @@ async fn a_client_over_the_rate_limit_harms_only_its_own_reads_and_writes() {
         light.put("k", "v").await.expect("a write on another connection");
     }
     assert_eq!(light.get(&rejected_key, false).await.unwrap().1, None);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lock_waits_while_its_connection_is_over_the_rate_limit() {
+    let Some(_quorate) = Quorate::find() else { return };
+    let Some(cluster) = Cluster::start(ClusterSpec::new(1)).await else { return };
+    let options = || ConnectOptions::new().timeout(WAIT_TIMEOUT);
+    let connect = async |options| quorate_client::Client::connect(cluster.endpoints(), options).await.unwrap();
+    let limited = KeyspaceOptions::new().replicas(1).requests_per_second(10);
+    connect(options()).await.keyspace_create("app", limited, None).await.unwrap();
+    let light = connect(options().keyspace("app")).await;
+    let heavy = connect(options().keyspace("app")).await;
+    let holder = light.session(3600).await.unwrap();
+    let waiter = heavy.session(3600).await.unwrap();
+    let held = holder.lock("held").await.unwrap();
+
+    let rejections = Cell::new(0);
+    let flood = join_all((0..100).map(async |_| {
+        loop {
+            rejections.set(rejections.get() + usize::from(heavy.put("k", "v", None).await.is_err()));
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    }));
+    let overload = async {
+        tokio::select! {
+            _ = flood => {}
+            () = async {
+                eventually("a rejection", async || rejections.get() > 0).await;
+                held.unlock().await.unwrap();
+                tokio::time::sleep(Duration::from_secs(2)).await;
+            } => {}
+        }
+    };
+    let late = async {
+        eventually("a rejection", async || rejections.get() > 0).await;
+        waiter.lock("free").await
+    };
+    let (queued, late, ()) = tokio::join!(waiter.lock("held"), late, overload);
+    assert!(queued.is_ok() && late.is_ok(), "{queued:?}, {late:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
