@@ -168,6 +168,8 @@ fn describe_outcome(group: &Group) -> Vec<String> {
         format!("{count} keyspaces {verb} the data of {source}, each at its latest revision there: {}", names(group))
     } else if *is_from_backup {
         format!("Keyspace {name} gets the data of {source}, at revision {revision}")
+    } else if *revision == 0 {
+        format!("Keyspace {name} keeps the data of {source}, whose replica has stopped and cannot count its keys")
     } else {
         format!("Keyspace {name} keeps the data of {source}, at revision {revision} (keys: {keys})")
     };
@@ -217,6 +219,15 @@ mod tests {
             response.keyspaces.push(keyspace);
         }
         response
+    }
+
+    #[test]
+    fn a_stopped_replica_is_not_shown_as_empty() {
+        let mut keyspace = KeyspaceRecovery::default();
+        keyspace.name = "team".into();
+        keyspace.source = "n2".into();
+        let expected = "Keyspace team keeps the data of n2, whose replica has stopped and cannot count its keys";
+        assert_eq!(describe_outcome(&vec![&keyspace]), [expected]);
     }
 
     #[test]
