@@ -7,6 +7,7 @@ use quorate_client::{Client, ConnectOptions, Error};
 use quorate_proto::etcdserverpb::*;
 use quorate_proto::quorate_v1::ClusterHealthRequest;
 use tokio::task::JoinSet;
+use tonic::Code;
 
 use super::member::list_members;
 use crate::context::Context;
@@ -163,10 +164,14 @@ async fn check_health(endpoint: String, options: ConnectOptions) -> Result<(Endp
     };
     let request = RangeRequest { key: "health".into(), ..Default::default() };
     let start = Instant::now();
-    let outcome = client.kv().range(request).await;
+    let mut outcome = client.kv().range(request).await.map(drop);
+    if matches!(outcome, Err(Error::Rejected { code: Code::ResourceExhausted, .. })) {
+        // This call needs a quorum too, and a rate limit spares it.
+        outcome = client.cluster().member_list(MemberListRequest { linearizable: true }).await.map(drop);
+    }
     let took = start.elapsed();
     let error = match outcome {
-        Ok(_) => active_alarms(&client).await,
+        Ok(()) => active_alarms(&client).await,
         // The request still went through consensus.
         Err(error) if error.is_permission_denied() => active_alarms(&client).await,
         Err(error) => Some(describe(&error)),

@@ -8,6 +8,7 @@ use quorate_proto::quorate_v1::{
     ClusterHealthRequest, ClusterOverviewRequest, KeyspaceStatus, MemberHealth, MemberReportRequest,
 };
 use quorate_proto::state::{MemberError, without_alarms};
+use tonic::Code;
 
 use super::{Liveness, MemberObservation, Observation, Report};
 use crate::comparison::{Sighting, describe_rivals, merge};
@@ -209,10 +210,16 @@ impl Client {
             // A learner rejects linearizable reads, but it reports a leader only while it hears from one.
             return (status.leader == 0).then(|| crate::error::text::NO_LEADER.to_owned());
         }
-        match self.kv().range(RangeRequest { key: "health".into(), ..RangeRequest::default() }).await {
+        let mut outcome =
+            self.kv().range(RangeRequest { key: "health".into(), ..RangeRequest::default() }).await.map(drop);
+        if matches!(outcome, Err(Error::Rejected { code: Code::ResourceExhausted, .. })) {
+            // A rate limit says nothing about the quorum. This call needs one too, and the limits spare it.
+            outcome = self.cluster().member_list(MemberListRequest { linearizable: true }).await.map(drop);
+        }
+        match outcome {
             // Permissions are checked after the quorum has confirmed the read.
             Err(error) if !error.is_permission_denied() => Some(error.to_string()),
-            Ok(_) | Err(_) => None,
+            Ok(()) | Err(_) => None,
         }
     }
 

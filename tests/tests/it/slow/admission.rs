@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
+use quorate_client::health::Scope;
 use quorate_client::{ConnectOptions, KeyspaceOptions};
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest, WatchCreateRequest, WatchRequest};
@@ -89,7 +90,7 @@ async fn a_client_over_the_rate_limit_harms_only_its_own_reads_and_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lock_waits_while_its_connection_is_over_the_rate_limit() {
+async fn a_connection_over_the_rate_limit_keeps_its_locks_waiting_and_sees_a_quorum() {
     let Some(_quorate) = Quorate::find() else { return };
     let Some(cluster) = Cluster::start(ClusterSpec::new(1)).await else { return };
     let options = || ConnectOptions::new().timeout(WAIT_TIMEOUT);
@@ -115,7 +116,10 @@ async fn a_lock_waits_while_its_connection_is_over_the_rate_limit() {
             () = async {
                 eventually("a rejection", async || rejections.get() > 0).await;
                 held.unlock().await.unwrap();
-                tokio::time::sleep(Duration::from_secs(2)).await;
+                for _ in 0..4 {
+                    assert_eq!(heavy.observe_health(Scope::Endpoints).await.unwrap().quorum_error, None);
+                    tokio::time::sleep(Duration::from_millis(500)).await;
+                }
             } => {}
         }
     };
