@@ -314,7 +314,7 @@ impl ArchiveSource {
 
     /// Whether the log is larger than the node would keep it without a backup.
     pub fn delays_purging(&self) -> bool {
-        self.group().log.bytes_after_purge() > self.node.config().wal_keep_bytes
+        self.group().log.bytes_after_purge() > self.group().log_keep_bytes()
     }
 
     /// The random ids of the members' data directories. Unlike the cluster id, which follows from the configuration,

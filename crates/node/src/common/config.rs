@@ -11,6 +11,8 @@ use std::time::Duration;
 /// The ceiling of [`Config::request_bytes_max`], 128 MiB: half of what a WAL record or a peer message can hold.
 pub const REQUEST_BYTES_MAX: usize = quorate_wal::RECORD_BODY_BYTES_MAX as usize / 2;
 
+pub(crate) const WAL_KEEP_BYTES_DEFAULT: u64 = 64 << 20;
+
 /// Larger than any count or size that is reached in practice, but safe to multiply and to use as semaphore permits.
 const LIMIT_MAX: usize = usize::MAX >> (usize::BITS / 8);
 
@@ -91,7 +93,8 @@ pub struct Config {
     pub flush_interval: Duration,
     /// Size of a write-ahead log segment.
     pub wal_segment_bytes: u64,
-    /// How much log is retained for lagging members. Members that are further behind get a snapshot.
+    /// How much log is retained for lagging members. Members that are further behind get a snapshot. A large keyspace
+    /// retains more, unless this is below its default or [`wal_dir`](Self::wal_dir) is set.
     pub wal_keep_bytes: u64,
     /// Size of the engine's rows at which NOSPACE is raised. 0, the default, means the disk's capacity, and a negative
     /// value means no limit.
@@ -250,7 +253,7 @@ impl Default for Config {
             tail_bytes_max: 32 << 20,
             flush_interval: Duration::from_secs(5),
             wal_segment_bytes: 64 << 20,
-            wal_keep_bytes: 64 << 20,
+            wal_keep_bytes: WAL_KEEP_BYTES_DEFAULT,
             quota_bytes: 0,
             index_bytes_max: quorate_os::allowed_memory_bytes().map_or(u64::MAX, |bytes| bytes / 2),
             alarm_sticky: false,

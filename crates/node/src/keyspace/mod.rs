@@ -91,6 +91,7 @@ pub(crate) struct GroupOptions {
     pub quota_bytes: Option<u64>,
     /// Whether a NOSPACE alarm must be disarmed manually.
     pub alarm_sticky: bool,
+    pub log_retention: purge::LogRetention,
     pub early_commit: bool,
     pub watch: WatchOptions,
     pub watch_jitter: ProgressJitter,

@@ -3,6 +3,7 @@
 use crate::common::config::Config;
 use crate::common::options::NodeOptions;
 use crate::env::Env;
+use crate::keyspace::purge::LogRetention;
 use crate::keyspace::watch::WatchOptions;
 use crate::keyspace::{GroupOptions, MaintenanceOptions, Resources};
 use crate::raft::RaftOptions;
@@ -42,6 +43,7 @@ pub(crate) fn group_options(
         tokens_max: config.auth_tokens_max,
         quota_bytes: u64::try_from(config.quota_bytes).ok().filter(|quota| *quota > 0),
         alarm_sticky: config.alarm_sticky,
+        log_retention: LogRetention::of(config),
         watch: WatchOptions {
             progress_interval: config.watch_progress_interval,
             stream_watchers_max: config.watch_stream_watchers_max,
@@ -64,7 +66,6 @@ pub(crate) fn maintenance_options(config: &Config, resources: &Resources) -> Mai
         flush_bytes: FLUSH_BYTES,
         flush_turns: resources.flush_turns.clone(),
         write_back_bytes_min: config.tail_bytes_max / WRITE_BACK_FRACTION,
-        wal_keep_bytes: config.wal_keep_bytes,
         quiet: config.flush_interval.min(IDLE_FLUSH_DELAY),
         compaction_batch: config.compaction_batch,
         compaction_pause: config.compaction_pause,

@@ -498,7 +498,7 @@ pub const FLAGS: &[Flag] = &[
         "67108864",
         Bytes,
         Storage,
-        "Amount of log to retain for slow followers; those further behind receive a snapshot",
+        "Amount of log to retain for slow followers, or more with large data; those further behind receive a snapshot",
     ),
     used(
         "backup-url",

@@ -24,6 +24,7 @@ mod nightly {
         a_lagging_member_catches_up_under_load: redb sled mixed;
         all_members_start_from_their_snapshots: redb sled;
         a_graceful_restart_loses_nothing: redb sled mixed;
+        a_large_keyspace_keeps_enough_log_for_a_restart: redb;
     }
 }
 
@@ -109,6 +110,30 @@ async fn a_large_snapshot_does_not_block_writes(engines: Engines) {
     // Compare with the transfer time instead of a constant, because a busy machine slows both.
     assert!(slowest < start.elapsed() / 2, "writes wait for the snapshot");
     assert_eq!(client.status().await.expect("a status").raft_term, term);
+}
+
+/// The member misses more than the default of `--wal-keep-bytes`, but less than an eighth of the stored data.
+async fn a_large_keyspace_keeps_enough_log_for_a_restart(engines: Engines) {
+    const STORED_MIB: usize = 640;
+    const MISSED_MIB: usize = 70;
+    let spec = ClusterSpec::new(3).on(engines).quorate_flag("--compression=false");
+    let Some(mut cluster) = Cluster::start(spec).await.filter(Cluster::is_quorate) else { return };
+    let leader = cluster.wait_leader().await;
+    let client = cluster.client(leader);
+    let value = "v".repeat(1 << 20);
+    let lagging = (leader + 1) % 3;
+    for number in 0..STORED_MIB + MISSED_MIB {
+        if number == STORED_MIB {
+            cluster.wait_for_flushes().await;
+            cluster.kill9(lagging);
+        }
+        client.put(&format!("large/{number}"), &value).await.expect("a put");
+    }
+    cluster.wait_for_flushes().await;
+
+    cluster.restart(lagging);
+    cluster.wait_member_serving(lagging).await;
+    assert!(!cluster.log(lagging).contains("receiving a snapshot"), "{}", cluster.log(lagging));
 }
 
 async fn all_members_start_from_their_snapshots(engines: Engines) {

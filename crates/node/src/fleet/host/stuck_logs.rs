@@ -19,7 +19,7 @@ const QUEUE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Must not run while a replica is being deleted, which would bring its log back.
 pub(super) async fn release_old_segments(wal: &Wal, replicas: &Replicas, config: &Config) -> Result<(), Error> {
-    // A healthy replica purges well before this.
+    // A healthy replica purges well before this, unless it is large. Copying its few entries does no harm.
     let pinned_bytes_max = config.wal_keep_bytes.saturating_add(config.wal_segment_bytes).saturating_mul(2);
     for log in wal.groups().into_iter().map(|id| wal.group(id)) {
         let pinned_bytes = log.pinned_bytes();
@@ -27,7 +27,10 @@ pub(super) async fn release_old_segments(wal: &Wal, replicas: &Replicas, config:
             continue;
         }
         // The maintenance of a quiescent replica does not look by itself.
-        if let Some(replica) = replicas.get(ReplicaId::new(log.id())).filter(|it| it.group.raft.is_quiescent()) {
+        if let Some(replica) = replicas.get(ReplicaId::new(log.id()))
+            && replica.group.raft.is_quiescent()
+            && pinned_bytes > replica.group.log_keep_bytes()
+        {
             replica.group.state.write_back_wanted.notify_one();
         }
         let bytes = log.bytes_after_purge();

@@ -52,7 +52,6 @@ pub(crate) struct MaintenanceOptions {
     /// A write buffer smaller than this waits for the next flush. Large batches cost the engine less, and buffered
     /// records are faster to read.
     pub write_back_bytes_min: usize,
-    pub wal_keep_bytes: u64,
     pub compaction_batch: usize,
     pub compaction_pause: Duration,
     pub flush_observer: Option<FsyncObserver>,
@@ -67,7 +66,6 @@ pub(crate) struct Maintenance {
     compactor: Compactor,
     compressor: Compressor,
     space: SpaceMonitor,
-    wal_keep_bytes: u64,
     /// The last log index that is known to be durable in the engine.
     durable_index: u64,
     /// When expired waiters were last removed.
@@ -91,7 +89,6 @@ impl Maintenance {
             space: SpaceMonitor::new(group, wal.clone(), index_memory.share()),
             compactor: Compactor::new(group.state.store.clone(), &options, now),
             compressor: Compressor::new(group, wal),
-            wal_keep_bytes: options.wal_keep_bytes,
             write_back: WriteBack::new(group.state.clone(), options, now),
             durable_index: 0,
             last_sweep: now,
@@ -169,7 +166,7 @@ impl Maintenance {
         let is_needed = self.compactor.has_work()
             || self.space.is_low()
             || !self.state.store.alarms().is_empty()
-            || group.log.last_pinning(self.wal_keep_bytes).is_some();
+            || group.last_pinning().is_some();
         !is_needed
     }
 
@@ -200,7 +197,7 @@ impl Maintenance {
 
     /// Purges without a flush being due, because other groups make the WAL grow while this one is idle.
     async fn release_old_segments(&mut self) -> Result<(), StorageError> {
-        let pinning = self.group.upgrade().and_then(|group| group.log.last_pinning(self.wal_keep_bytes));
+        let pinning = self.group.upgrade().and_then(|group| group.last_pinning());
         let Some(pinning) = pinning else { return Ok(()) };
         if self.durable_index < pinning.min(self.state.applied().index) {
             self.durable_index = self.write_back.flush()?;
@@ -213,8 +210,8 @@ impl Maintenance {
     async fn purge_log(&self, durable_index: u64) {
         let Some(group) = self.group.upgrade() else { return };
         group.archive_hold.set_disk_is_low(self.space.is_low() || group.log.is_short_of_space());
-        let Some(upto) = group.purgeable(durable_index, self.wal_keep_bytes) else { return };
-        let is_too_long = group.must_force_purge(self.wal_keep_bytes, self.space.is_low());
+        let Some(upto) = group.purgeable(durable_index) else { return };
+        let is_too_long = group.must_force_purge(self.space.is_low());
         group.raft.purge(upto, self.space.is_exhausted() || is_too_long).await;
     }
 }
