@@ -4,6 +4,7 @@ mod compaction;
 
 pub(crate) use compaction::CompactionDigest;
 
+use crate::low_priority::yield_if_due;
 use crate::store::Generation;
 use crate::{ReadView, Result, StorageError, Store};
 use quorate_core::{Change, KeyRange, Record, Rejection, Revision, View};
@@ -96,6 +97,7 @@ impl Hasher {
                 rest = Some(record.rev.main);
                 return ControlFlow::Break(());
             }
+            yield_if_due();
             seen += 1;
             last = record.rev.main;
             if is_hashed(generation, &record, compacted, revision, self.any_live) {

@@ -5,6 +5,7 @@
 use crate::compression::RawRecord;
 use crate::engine::get_each;
 use crate::index::Kind;
+use crate::low_priority::yield_if_due;
 use crate::store::Generation;
 use crate::write_buffer::StoredRecord;
 use crate::{Result, StorageError, rows};
@@ -347,6 +348,7 @@ impl Generation {
         let end = self.keys.record(Rev::new(to.next(), 0));
         let dictionaries = self.dictionaries.read();
         self.engine.scan(&start, &end, &mut |key, row| {
+            yield_if_due();
             let Some(rev) = crate::keys::Keys::rev_of(key) else {
                 failure = Some(rows::corrupt(key, "the row key is not a valid record key"));
                 return ControlFlow::Break(());

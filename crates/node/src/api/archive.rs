@@ -15,7 +15,7 @@ use quorate_core::{GroupId, Record, Revision, Term};
 use quorate_crypto::Keyring;
 use quorate_proto::fleet_v1::{Fork, ForkCause, KeyspaceRecord};
 use quorate_proto::quorate_v1::{BackupReport, KeyspaceSettings};
-use quorate_storage::{Exporter, SnapshotMeta};
+use quorate_storage::{Exporter, SnapshotMeta, with_low_priority};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
@@ -406,6 +406,6 @@ impl BaseExport {
         if group.archive_hold.disk_is_low() && group.state.store.compacted() > self.meta.compacted {
             return Err(SnapshotError::DiskLow.into());
         }
-        Ok(exporter.next(bytes_max)?)
+        Ok(with_low_priority(|| exporter.next(bytes_max))?)
     }
 }

@@ -12,7 +12,7 @@ use crate::peer::SNAPSHOT_RESUME_TIMEOUT;
 use crate::peer::error::ProtocolError;
 use parking_lot::Mutex;
 use quorate_proto::peer as pb;
-use quorate_storage::{Installer, SnapshotMeta, StorageError};
+use quorate_storage::{Installer, SnapshotMeta, StorageError, with_low_priority};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
@@ -103,9 +103,8 @@ impl Incoming {
     pub(super) fn push_chunk(&self, chunk: pb::SnapshotChunk) -> Result<(), Error> {
         let mut slot = self.slot.lock();
         let mut transfer = slot.take().ok_or_else(no_transfer)?;
-        for item in &chunk.records {
-            transfer.installer.push_encoded(item).map_err(|error| install_error(&self.state, error))?;
-        }
+        with_low_priority(|| chunk.records.iter().try_for_each(|item| transfer.installer.push_encoded(item)))
+            .map_err(|error| install_error(&self.state, error))?;
         *slot = Some(transfer);
         Ok(())
     }

@@ -14,7 +14,7 @@ use quorate_core::MemberId;
 use quorate_endpoint::Backoff;
 use quorate_proto::peer as pb;
 use quorate_sabotage::rarely;
-use quorate_storage::{ExportPosition, Exporter, StorageError};
+use quorate_storage::{ExportPosition, Exporter, StorageError, with_low_priority};
 use std::collections::VecDeque;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -125,7 +125,7 @@ impl<'a> SnapshotSender<'a> {
     /// Blocks on the disk.
     fn next_chunk(&mut self, keeps_compressed: bool) -> Result<Option<pb::SnapshotChunk>, StorageError> {
         let bytes_max = if rarely!(SmallSnapshotChunk) { 1 } else { CHUNK_BYTES };
-        let records = self.export.next_encoded(bytes_max, keeps_compressed)?;
+        let records = with_low_priority(|| self.export.next_encoded(bytes_max, keeps_compressed))?;
         Ok((!records.is_empty()).then_some(pb::SnapshotChunk { records }))
     }
 }

@@ -3,6 +3,7 @@
 use super::SnapshotMeta;
 use super::item::Items;
 use crate::compression::RawRecord;
+use crate::low_priority::yield_if_due;
 use crate::receipts::Receipts;
 use crate::rows::Compressed;
 use crate::store::Generation;
@@ -150,6 +151,7 @@ impl Exporter {
     fn next_record(&mut self) -> Result<Option<RawRecord>> {
         let generation = self.view.generation();
         loop {
+            yield_if_due();
             if self.read_ahead.len() == 0 {
                 let chunk = generation.read_chunk_as(self.position.next, self.meta.revision, |raw, _| Ok(raw))?;
                 self.read_ahead = chunk.into_iter();

@@ -10,6 +10,7 @@ use crate::engine::bulk::BulkWriter;
 use crate::engine::{Batch, stored_name, stored_order};
 use crate::index::{Entry, IndexTree};
 use crate::keys::Keys;
+use crate::low_priority::yield_if_due;
 use crate::receipts::Receipts;
 use crate::rows::{self, CompactionState, Compressed, GroupState, NO_DICTIONARY, TableDigest};
 use crate::store::{Generation, WriterState};
@@ -111,6 +112,7 @@ impl Installer {
     /// Like [`Installer::push`], for an item from [`Exporter::next_encoded`](crate::Exporter::next_encoded).
     #[doc(hidden)]
     pub fn push_encoded(&mut self, item: &Bytes) -> Result<()> {
+        yield_if_due();
         match Item::parse(item)? {
             Item::Record(record) => self.push(record),
             Item::Dictionary { id, content } => self.receive_dictionary(id, content),

@@ -4,7 +4,7 @@ use crate::common::error::Error;
 use crate::common::permits::{Permit, Permits};
 use crate::env::Env;
 use quorate_core::Revision;
-use quorate_storage::{HashKv, Hasher, Store};
+use quorate_storage::{HashKv, Hasher, Store, with_low_priority};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -68,15 +68,16 @@ impl HashRunner {
             let start = env.monotonic();
             let outcome = loop {
                 let began = env.monotonic();
-                match hasher.step(STEP_RECORDS) {
+                let is_throttled = began - start < throttle_for;
+                let mut step = || hasher.step(STEP_RECORDS);
+                match if is_throttled { with_low_priority(step) } else { step() } {
                     Ok(Some(hash)) => break Ok(hash),
                     Err(error) => break Err(error.into()),
                     Ok(None) if sender.is_closed() => return,
                     Ok(None) => {}
                 }
-                let now = env.monotonic();
-                if now - start < throttle_for {
-                    tokio::time::sleep((now - began) * IDLE_FACTOR).await;
+                if is_throttled {
+                    tokio::time::sleep((env.monotonic() - began) * IDLE_FACTOR).await;
                 }
             };
             // The caller may have given up.

@@ -27,6 +27,8 @@ pub(super) struct Compactor {
     next_step: Instant,
     /// The store's compacted revision at the last run.
     compacted: Revision,
+    /// Whether a compaction has arrived before the previous one was finished, and is not finished either.
+    is_behind: bool,
     /// Whether the last step found work.
     is_busy: bool,
 }
@@ -43,6 +45,7 @@ impl Compactor {
             step_interval,
             next_step: now,
             compacted: Revision::ZERO,
+            is_behind: false,
             is_busy: true,
         }
     }
@@ -61,13 +64,25 @@ impl Compactor {
         Instant::now() >= self.next_step || self.store.compacted() > self.compacted
     }
 
+    /// Low priority halves the latency of concurrent writes, but doubles the time of a compaction. So it is not used without
+    /// such writes, or if they or the compactions would pile up.
+    pub(super) fn gives_way_to_writes(&self) -> bool {
+        self.store.write_buffer_bytes() > 0 && !self.store.write_buffer_is_full() && !self.is_behind
+    }
+
+    fn note_compactions(&mut self) {
+        let compacted = self.store.compacted();
+        self.is_behind = (self.is_behind || compacted > self.compacted) && !self.store.compaction_done(self.compacted);
+        self.compacted = compacted;
+    }
+
     pub(super) fn run(
         &mut self,
         space: &mut SpaceMonitor,
         write_back: &mut WriteBack,
         compressor: &Compressor,
     ) -> Result<(), StorageError> {
-        self.compacted = self.store.compacted();
+        self.note_compactions();
         space.record_peak_usage()?;
         let began = Instant::now();
         // Under load the loop runs less often than steps are due. Making up the missed steps keeps compaction from
@@ -106,5 +121,56 @@ impl Compactor {
             self.defragmenter.request_check();
         }
         Ok(is_defragmenting || is_deleting || self.defragmenter.start_if_due()?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::keyspace::maintenance::FlushTurns;
+    use quorate_core::{Change, Delta, GroupId, LeaseId, Record, Rev};
+    use quorate_storage::engine::MemoryEngine;
+    use quorate_storage::{Applied, StoreConfig};
+
+    /// Writes a new key, and with `compacts` compacts everything before it.
+    fn put(store: &Store, compacts: bool) {
+        let revision = store.revision().next();
+        let change = Change::Put { create_revision: revision, version: 1, lease: LeaseId::NONE, value: "v".into() };
+        let record =
+            Record { rev: Rev::new(revision, 0), key: revision.get().to_string().into(), change, replaces: None };
+        let delta = Delta { records: vec![record], compacted: compacts.then(|| store.revision()), ..Delta::default() };
+        let mut writer = store.writer();
+        writer.commit(delta, Applied { index: revision.get().cast_unsigned(), ..Applied::default() });
+        writer.publish();
+    }
+
+    #[test]
+    fn a_compaction_gives_way_to_writes_unless_the_next_one_waits() {
+        let store = Store::open(Arc::new(MemoryEngine::default()), GroupId::DEFAULT, StoreConfig::default()).unwrap();
+        let store = Arc::new(store);
+        let options = MaintenanceOptions {
+            flush_interval: Duration::ZERO,
+            flush_bytes: 0,
+            flush_turns: FlushTurns::default(),
+            quiet: Duration::ZERO,
+            write_back_bytes_min: 0,
+            compaction_batch: 100,
+            compaction_pause: Duration::ZERO,
+            flush_observer: None,
+        };
+        let mut compactor = Compactor::new(store.clone(), &options, Instant::now());
+        assert!(!compactor.gives_way_to_writes(), "nothing is written");
+        put(&store, false);
+        let gives_way_after_put = |compactor: &mut Compactor, compacts| {
+            put(&store, compacts);
+            compactor.note_compactions();
+            compactor.gives_way_to_writes()
+        };
+        let answers = [true, false, true, false].map(|compacts| gives_way_after_put(&mut compactor, compacts));
+        assert_eq!(answers, [true, true, false, false]);
+
+        store.flush().unwrap();
+        while compactor.step(false).unwrap() {}
+        assert!(gives_way_after_put(&mut compactor, true), "it has caught up");
     }
 }

@@ -22,7 +22,7 @@ use crate::keyspace::{Group, GroupState};
 use crate::raft::{ApplyHooks, Liveness};
 use compactor::Compactor;
 use compressor::Compressor;
-use quorate_storage::StorageError;
+use quorate_storage::{StorageError, with_low_priority};
 use quorate_wal::Wal;
 use space_monitor::SpaceMonitor;
 use std::sync::{Arc, Weak};
@@ -192,7 +192,9 @@ impl Maintenance {
     }
 
     fn compact(&mut self) -> Result<(), StorageError> {
-        self.state.run_bulk_work(|| self.compactor.run(&mut self.space, &mut self.write_back, &self.compressor))
+        let gives_way = self.compactor.gives_way_to_writes() && !self.space.is_low();
+        let run = || self.compactor.run(&mut self.space, &mut self.write_back, &self.compressor);
+        if gives_way { with_low_priority(run) } else { self.state.run_bulk_work(run) }
     }
 
     /// Purges without a flush being due, because other groups make the WAL grow while this one is idle.
