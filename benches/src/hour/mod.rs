@@ -79,9 +79,11 @@ impl Run<'_> {
     }
 
     async fn compact_each_period(&self) -> Result<()> {
+        let mut previous = self.plane.revision();
         for period in 1..PERIODS {
-            let revision = self.plane.revision();
             sleep_until(self.start + self.period * period).await;
+            // Read before the compaction, so that a slow one does not shorten the history that the next one leaves.
+            let revision = std::mem::replace(&mut previous, self.plane.revision());
             self.note(Event::Compaction, self.plane.compact_to(revision)).await?;
         }
         Ok(())
