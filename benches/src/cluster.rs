@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use quorate_testkit::relay::{Delay, Relay};
-use quorate_testkit::{Process, ProcessCluster, free_address};
+use quorate_testkit::{Process, ProcessCluster, Signal, free_address};
 
 use crate::tls::{self, Credentials};
 
@@ -150,6 +150,28 @@ impl Cluster {
         members.bootstrap(|| system.command(&flags))?;
         let client_ports = members.members().map(|member| member.client.port()).collect();
         Ok(Cluster { members, client_ports, _relays: relays, system: system.clone(), flags, credentials })
+    }
+
+    /// Like [`Cluster::start`], for a `quorate` binary with TLS, encryption and a continuous backup.
+    pub fn start_protected(binary: &Path, dir: &Path) -> Result<Cluster> {
+        std::fs::create_dir_all(dir).with_context(|| dir.display().to_string())?;
+        let key = dir.join("master.key");
+        std::fs::write(&key, rand::random::<[u8; 32]>())?;
+        let flags = [
+            format!("--encryption-key-file={}", key.display()),
+            format!("--backup-url=file://{}/archive", dir.display()),
+        ];
+        Cluster::start_with(&System::new(binary, &flags), dir, MEMBERS, Network::Tls)
+    }
+
+    /// Stops every member with SIGTERM, and fails unless each exits successfully.
+    pub fn shut_down(self) -> Result<()> {
+        self.processes().for_each(|member| member.signal(Signal::TERM));
+        for member in self.processes() {
+            let status = member.wait_exit();
+            ensure!(status.success(), "a member stopped with {status}:\n{}", member.log());
+        }
+        Ok(())
     }
 
     /// Starts a member that is down, and that has been added to the cluster anew.

@@ -7,7 +7,7 @@ use anyhow::Result;
 use clap::{Parser, value_parser};
 use quorate_testkit::scratch_dir;
 
-use crate::cluster::{Cluster, MEMBERS, Network, System};
+use crate::cluster::Cluster;
 use crate::connection::wait_until_serving;
 use crate::control_plane::ControlPlane;
 use crate::figure::{self, QUORATE};
@@ -36,13 +36,7 @@ pub struct Args {
 #[tokio::main(flavor = "current_thread")]
 pub async fn run(args: Args) -> Result<()> {
     let dir = scratch_dir()?;
-    let key = dir.path().join("master.key");
-    std::fs::write(&key, rand::random::<[u8; 32]>())?;
-    let flags = [
-        format!("--encryption-key-file={}", key.display()),
-        format!("--backup-url=file://{}/archive", dir.path().display()),
-    ];
-    let mut cluster = Cluster::start_with(&System::new(&args.bin, &flags), dir.path(), MEMBERS, Network::Tls)?;
+    let mut cluster = Cluster::start_protected(&args.bin, dir.path())?;
     wait_until_serving(&cluster, Duration::from_secs(60)).await?;
     let began = Instant::now();
     let plane = ControlPlane::start(&cluster, args.pods).await?;

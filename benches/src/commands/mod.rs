@@ -12,6 +12,7 @@ mod index;
 mod nodes;
 mod revert;
 mod space;
+mod train;
 mod transfer;
 
 use anyhow::Result;
@@ -42,6 +43,7 @@ enum Command {
     Nodes(nodes::Args),
     Revert(revert::Args),
     Space(space::Args),
+    Train(train::Args),
     Transfer(transfer::Args),
 }
 
@@ -60,6 +62,7 @@ impl CommandLine {
             Command::Nodes(args) => nodes::run(args)?,
             Command::Revert(args) => revert::run(args)?,
             Command::Space(args) => space::run(args)?,
+            Command::Train(args) => train::run(args)?,
             Command::Transfer(args) => transfer::run(args)?,
         }
         Ok(())

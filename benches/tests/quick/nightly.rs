@@ -160,3 +160,14 @@ fn a_long_run_has_every_event_and_draws_its_chart() {
     }
     assert!(std::fs::read_to_string(dir.path().join("out.svg")).expect("a chart").ends_with("</svg>\n"));
 }
+
+/// A release would otherwise be the first to notice that the training has broken.
+#[test]
+fn the_training_load_runs_without_errors() {
+    let Some(server) = std::env::var_os("QUORATE_BIN") else { return skip("QUORATE_BIN") };
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mut command = Command::new(env!("CARGO_BIN_EXE_quorate-bench"));
+    command.current_dir(&dir).arg("train").arg(server).args(["--pods=1000", "--seconds=1"]);
+    let output = command.output().expect("the benchmark starts");
+    assert!(output.status.success(), "{output:?}");
+}
