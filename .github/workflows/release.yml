@@ -17,7 +17,7 @@ defaults:
 jobs:
   build:
     runs-on: ubuntu-24.04
-    timeout-minutes: 240
+    timeout-minutes: 330
     container:
       # Debian 12 sets the oldest glibc that the binaries accept. rust-toolchain.toml chooses the compiler.
       image: rust:1-bookworm

@@ -29,6 +29,7 @@ mod model;
 mod mutation_table;
 mod mutations;
 mod package;
+mod pgo;
 mod release;
 mod rustdoc;
 mod sabotage;

@@ -7,8 +7,8 @@ use anyhow::{Result, ensure};
 use crate::architecture::Architecture;
 use crate::cargo::{PROGRAMS, PUBLISHED, cargo, target_dir};
 use crate::step::{capture, exec};
-use crate::test;
 use crate::version::VERSION;
+use crate::{pgo, test};
 
 /// Where the binaries come from.
 pub enum Source {
@@ -68,6 +68,10 @@ fn compile(architecture: Architecture, is_optimised: bool) -> Result<PathBuf> {
     // One at a time, because cargo merges the features of the packages that it builds together. The operator's
     // Kubernetes client turns on `tracing/log`, which must not reach the server.
     for program in PROGRAMS {
+        if program == "quorate" && is_optimised && architecture.is_native() {
+            pgo::build_server()?;
+            continue;
+        }
         let mut build = cargo();
         build.args(["build", "--locked", "--package", program, "--profile", profile]);
         if !architecture.is_native() {
