@@ -88,7 +88,9 @@ async fn the_quota_alert_reaches_100_percent_when_the_disk_fills(engines: Engine
     assert!(samples["quorate_disk_free_bytes"] > disk_bytes / 2.0);
 
     cluster.fill_disk(0);
-    let samples = wait_for(&cluster, 0, "quorate_alarm_no_space", |raised| raised == 1.0).await;
+    wait_for(&cluster, 0, "quorate_alarm_no_space", |raised| raised == 1.0).await;
+    // The first page with the alarm may have read the quota before the disk was full.
+    let samples = scrape(&cluster, 0).await;
     assert_eq!(samples[SIZE], samples[QUOTA]);
     assert!(samples["quorate_disk_free_bytes"] < disk_bytes / 4.0);
 }
