@@ -11,7 +11,7 @@ use crate::common::permits::{Permit, Permits};
 use crate::env::disk_reads;
 use futures::stream::{FuturesOrdered, StreamExt};
 use quorate_core::{KeyRange, KeyValue, RangeChunk, RangeCursor, RangeReply, RangeRequest, Rev};
-use quorate_storage::ReadView;
+use quorate_storage::{ReadView, with_low_priority};
 use std::cell::Cell;
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -178,7 +178,7 @@ fn in_memory<T>(view: &ReadView, read: impl FnOnce(&BoundedView<'_>) -> Result<T
 }
 
 /// Reads the middle of a large range. Its values are scattered over the disk, but in the order of their revisions many
-/// share a page. They are therefore read in that order, by several threads.
+/// share a page. They are therefore read in that order, by several threads, which give way to other requests.
 struct PartReader<'a> {
     view: &'a ReadView,
     share: &'a Share,
@@ -251,7 +251,7 @@ impl PartReader<'_> {
         let part = wanted.split_off(..keys.min(wanted.len())).unwrap_or_default().to_vec();
         let view = self.view.clone();
         let read_permit = self.read_permit.clone();
-        self.runtime.spawn(disk_reads::run(move || load_part(&view, &part, &read_permit)))
+        self.runtime.spawn(disk_reads::run(move || with_low_priority(|| load_part(&view, &part, &read_permit))))
     }
 }
 
