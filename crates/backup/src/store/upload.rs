@@ -2,7 +2,10 @@
 
 use super::{Location, PART_BYTES};
 use crate::error::Result;
+use object_store::local::LocalFileSystem;
 use object_store::{MultipartUpload, ObjectStoreExt};
+use std::ffi::OsString;
+use std::fs::File;
 use std::time::Duration;
 
 /// The part size doubles after this many parts. Stores allow 10,000, so this covers terabytes.
@@ -50,7 +53,22 @@ impl Upload {
         };
         self.parts += 1;
         self.location.count_requests(1);
-        multipart.put_part(std::mem::take(&mut self.buffer).into()).await
+        multipart.put_part(std::mem::take(&mut self.buffer).into()).await?;
+        // Otherwise the kernel writes hundreds of megabytes at once, and a WAL on the same disk waits behind them.
+        // Completing the upload syncs the file again, and reports any failure.
+        if let Some(path) = self.staging_file() {
+            let _ = tokio::task::spawn_blocking(|| File::open(path)?.sync_data()).await;
+        }
+        Ok(())
+    }
+
+    /// Where a local store collects the parts.
+    fn staging_file(&self) -> Option<OsString> {
+        self.location.url().local_path()?;
+        let mut path =
+            LocalFileSystem::new().path_to_filesystem(&self.location.path(&self.name)).ok()?.into_os_string();
+        path.push("#1");
+        Some(path)
     }
 
     /// Makes the object visible.
@@ -93,5 +111,19 @@ impl Drop for Upload {
         if let (Some(multipart), Ok(runtime)) = (self.multipart.take(), tokio::runtime::Handle::try_current()) {
             runtime.spawn(abort(multipart));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_file_that_is_synced_holds_the_parts() {
+        let dir = tempfile::tempdir().unwrap();
+        let location = Location::open(&format!("file://{}", dir.path().display()).parse().unwrap()).unwrap();
+        let mut upload = Upload::new(location, "bases/first".into());
+        upload.write(&vec![0; PART_BYTES + 1]).await.unwrap();
+        assert_eq!(std::fs::metadata(upload.staging_file().unwrap()).unwrap().len(), PART_BYTES as u64);
     }
 }
