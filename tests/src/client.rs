@@ -22,6 +22,7 @@ use quorate_proto::etcdserverpb::{
     TxnRequest,
 };
 use quorate_proto::mvccpb::KeyValue;
+use quorate_proto::quorate_v1::diagnostics_client::DiagnosticsClient;
 use quorate_proto::quorate_v1::keyspaces_client::KeyspacesClient;
 use quorate_proto::v3lockpb::lock_client::LockClient;
 use tonic::metadata::AsciiMetadataValue;
@@ -176,6 +177,11 @@ impl Client {
     /// Calls that manage keyspaces, without this client's deadline. Quorate only.
     pub fn keyspaces(&self) -> KeyspacesClient<Connection> {
         KeyspacesClient::new(self.connection())
+    }
+
+    /// Calls about the member itself, without this client's deadline. Quorate only.
+    pub fn diagnostics(&self) -> DiagnosticsClient<Connection> {
+        DiagnosticsClient::new(self.connection())
     }
 
     /// Runs a call under this client's deadline.

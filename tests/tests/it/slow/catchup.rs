@@ -3,6 +3,8 @@
 use std::os::unix::process::ExitStatusExt;
 use std::time::{Duration, Instant};
 
+use quorate_proto::quorate_v1::MemberReportRequest;
+use quorate_testkit::wait::eventually;
 use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::engine_tests;
 use quorate_tests::engines::Engines;
@@ -101,8 +103,20 @@ async fn a_large_snapshot_does_not_block_writes(engines: Engines) {
             slowest = slowest.max(sent.elapsed());
         }
     };
+    let reports_transfer = async || {
+        let report = cluster.client(lagging).diagnostics().member_report(MemberReportRequest::default()).await;
+        report.map(|report| report.into_inner().is_receiving_snapshot).ok()
+    };
+    let mut has_reported = false;
+    let observe = async {
+        loop {
+            has_reported = has_reported || reports_transfer().await == Some(true);
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
     tokio::select! {
         () = write => {}
+        () = observe => {}
         () = cluster.wait_member_serving(lagging) => {}
     }
     println!("transferred {MIB} MiB in {:?}; the slowest put took {slowest:?}", start.elapsed());
@@ -110,6 +124,8 @@ async fn a_large_snapshot_does_not_block_writes(engines: Engines) {
     // Compare with the transfer time instead of a constant, because a busy machine slows both.
     assert!(slowest < start.elapsed() / 2, "writes wait for the snapshot");
     assert_eq!(client.status().await.expect("a status").raft_term, term);
+    assert!(has_reported, "the member's report hid the transfer");
+    eventually("the report to show its end", async || reports_transfer().await == Some(false)).await;
 }
 
 /// The member misses more than the default of `--wal-keep-bytes`, but less than an eighth of the stored data.
