@@ -36,6 +36,7 @@ impl Panel {
 fn colour(event: Event) -> &'static str {
     match event {
         Event::Compaction => "#d5d5d5",
+        Event::Base => "#c9e6c2",
         Event::FullList => "#bfd9f2",
         Event::KilledLeader => "#f2b8b0",
         Event::ReplacedMember => "#f7dfa5",

@@ -8,7 +8,8 @@ mod record;
 
 use std::cell::RefCell;
 use std::convert::Infallible;
-use std::time::Duration;
+use std::ops::Range;
+use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context, Result};
 use quorate_proto::etcdserverpb::cluster_client::ClusterClient;
@@ -72,10 +73,13 @@ impl Run<'_> {
     async fn note(&self, event: Event, work: impl Future<Output = Result<()>>) -> Result<()> {
         let began = self.start.elapsed();
         work.await.context(event.name())?;
-        let ended = self.start.elapsed();
-        eprintln!("{:.0?}: {} took {:.1?}", began, event.name(), ended - began);
-        self.record.borrow_mut().events.push((event, began..ended));
+        self.add_event(event, began..self.start.elapsed());
         Ok(())
+    }
+
+    fn add_event(&self, event: Event, span: Range<Duration>) {
+        eprintln!("{:.0?}: {} took {:.1?}", span.start, event.name(), span.end - span.start);
+        self.record.borrow_mut().events.push((event, span));
     }
 
     async fn compact_each_period(&self) -> Result<()> {
@@ -96,18 +100,22 @@ impl Run<'_> {
                 Event::FullList => self.note(event, self.list()).await?,
                 Event::KilledLeader => self.note(event, self.kill_leader()).await?,
                 Event::ReplacedMember => self.note(event, self.replace_follower()).await?,
-                Event::Compaction => unreachable!("every period has one"),
+                Event::Compaction | Event::Base => unreachable!("not in EVENTS"),
             }
         }
         Ok(())
     }
 
-    /// Decodes on a thread of its own, so that the writes are not delayed within this program.
+    /// Decodes on a thread with a low priority, because a real client would not take the members' cores.
     async fn list(&self) -> Result<()> {
         let port = self.cluster.borrow().client_ports()[0];
         let credentials = self.cluster.borrow().credentials.clone();
         let list = async move { list_all_pods(&Connection::open_with(port, credentials.as_ref()).await?).await };
-        spawn_blocking(|| tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(list)).await?
+        let on_thread = || {
+            rustix::process::nice(19)?;
+            tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(list)
+        };
+        spawn_blocking(on_thread).await?
     }
 
     /// The leader's position, and each member's ID.
@@ -157,8 +165,9 @@ impl Run<'_> {
 
         self.cluster.borrow_mut().members.kill9(follower);
         self.change(async || admin().member_remove(MemberRemoveRequest { id: ids[follower] }).await).await?;
+        // Deleting it would burden the disk of the other members.
         let old_dir = self.cluster.borrow().members.data_dir(follower);
-        spawn_blocking(|| std::fs::remove_dir_all(old_dir)).await??;
+        std::fs::rename(&old_dir, old_dir.with_extension("removed"))?;
 
         let peer_urls = vec![self.cluster.borrow().members.peer_url(follower)];
         let add = MemberAddRequest { peer_urls, is_learner: true };
@@ -181,9 +190,17 @@ impl Run<'_> {
         }
     }
 
+    /// Notes a base that was begun at this Unix time, and has just been completed.
+    fn note_base(&self, began: i64) -> Result<()> {
+        let ended = self.start.elapsed();
+        let length = (UNIX_EPOCH + Duration::from_secs(began.try_into()?)).elapsed()?;
+        self.add_event(Event::Base, ended.saturating_sub(length)..ended);
+        Ok(())
+    }
+
     async fn sample(&self) -> Result<Infallible> {
+        let mut newest_base = None;
         loop {
-            sleep(self.period / SAMPLES_PER_PERIOD).await;
             let mut sample = Sample { at: self.start.elapsed(), ..Sample::default() };
             for connection in self.plane.endpoints.connections() {
                 let mut diagnostics = DiagnosticsClient::with_origin(connection.clone(), connection.origin());
@@ -192,15 +209,25 @@ impl Run<'_> {
                 if let Some(backup) = report.and_then(|report| report.into_inner().backup) {
                     sample.backup_lag = sample.backup_lag.max(Duration::from_millis(backup.lag_millis));
                     sample.has_backup_gap |= backup.last_gap != 0;
+                    if backup.is_active && newest_base.is_some_and(|newest| backup.last_base > newest) {
+                        self.note_base(backup.last_base)?;
+                    }
+                    newest_base = newest_base.max(backup.is_active.then_some(backup.last_base));
                 }
             }
-            let cluster = self.cluster.borrow();
-            for member in cluster.members.running() {
-                cluster.members.process(member).check_running()?;
-                sample.memory_bytes = sample.memory_bytes.max(cluster.rss_bytes(member)?);
-                sample.disk_bytes = sample.disk_bytes.max(allocated_bytes(&cluster.members.data_dir(member))?);
-            }
+            self.add_sizes(&mut sample)?;
             self.record.borrow_mut().samples.push(sample);
+            sleep(self.period / SAMPLES_PER_PERIOD).await;
         }
+    }
+
+    fn add_sizes(&self, sample: &mut Sample) -> Result<()> {
+        let cluster = self.cluster.borrow();
+        for member in cluster.members.running() {
+            cluster.members.process(member).check_running()?;
+            sample.memory_bytes = sample.memory_bytes.max(cluster.rss_bytes(member)?);
+            sample.disk_bytes = sample.disk_bytes.max(allocated_bytes(&cluster.members.data_dir(member))?);
+        }
+        Ok(())
     }
 }

@@ -10,6 +10,8 @@ use crate::report::median;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
     Compaction,
+    /// The upload of a backup's base, which the leader begins when it sees fit.
+    Base,
     FullList,
     /// Until it serves again.
     KilledLeader,
@@ -18,11 +20,12 @@ pub enum Event {
 }
 
 impl Event {
-    pub const ALL: [Self; 4] = [Self::Compaction, Self::FullList, Self::KilledLeader, Self::ReplacedMember];
+    pub const ALL: [Self; 5] = [Self::Compaction, Self::Base, Self::FullList, Self::KilledLeader, Self::ReplacedMember];
 
     pub fn name(self) -> &'static str {
         match self {
             Self::Compaction => "compaction",
+            Self::Base => "backup base",
             Self::FullList => "full list",
             Self::KilledLeader => "killed leader",
             Self::ReplacedMember => "replaced member",
@@ -75,12 +78,17 @@ impl Record {
         (0..).zip(parts).filter_map(|(number, latencies)| Some((part * number + part / 2, p99(latencies)?))).collect()
     }
 
-    /// Of the writes that were due during `event`, or during none.
+    /// Of the writes that were due during `event`, or during none. A killed leader hides the events that overlap it.
     fn p99_during(&self, event: Option<Event>) -> Option<f64> {
-        let events = self.events.iter().filter(|(kind, _)| event.is_none_or(|event| event == *kind));
-        let spans: Vec<_> = events.map(|(_, span)| millis(span.start)..millis(span.end)).collect();
-        let is_selected = |due: &f32| spans.iter().any(|span| span.contains(due)) == event.is_some();
-        p99(self.writes.iter().filter(|(due, _)| is_selected(due)).map(|(_, latency)| *latency).collect())
+        let is_selected = |due: f32| {
+            let current = self.events.iter().filter(|(_, span)| (millis(span.start)..millis(span.end)).contains(&due));
+            let has = |event| current.clone().any(|(kind, _)| *kind == event);
+            match event {
+                Some(event) => has(event) && (event == Event::KilledLeader || !has(Event::KilledLeader)),
+                None => current.count() == 0,
+            }
+        };
+        p99(self.writes.iter().filter(|(due, _)| is_selected(*due)).map(|(_, latency)| *latency).collect())
     }
 
     /// The median of the last quarter, over that of the second. History and caches fill in the first.
@@ -156,5 +164,14 @@ pub(super) mod tests {
             [Some(2.0), Some(8.0), None]
         );
         assert_eq!([value("memory: growth"), value("disk: growth")], [Some(1.0), Some(2.0)]);
+    }
+
+    #[test]
+    fn writes_that_wait_for_a_leader_count_only_for_that_event() {
+        let mut record = example();
+        let second = Duration::from_secs;
+        record.events.extend([(Event::KilledLeader, second(40)..second(50)), (Event::Base, second(45)..second(60))]);
+        let p99_during = |event| record.p99_during(Some(event));
+        assert_eq!([Event::KilledLeader, Event::Base].map(p99_during), [Some(8.0), Some(2.0)]);
     }
 }
