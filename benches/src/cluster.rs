@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use quorate_testkit::relay::{Delay, Relay};
-use quorate_testkit::{Process, ProcessCluster, Signal, free_address};
+use quorate_testkit::{Process, ProcessCluster, free_address};
 
 use crate::tls::{self, Credentials};
 
@@ -162,16 +162,6 @@ impl Cluster {
             format!("--backup-url=file://{}/archive", dir.display()),
         ];
         Cluster::start_with(&System::new(binary, &flags), dir, MEMBERS, Network::Tls)
-    }
-
-    /// Stops every member with SIGTERM, and fails unless each exits successfully.
-    pub fn shut_down(self) -> Result<()> {
-        self.processes().for_each(|member| member.signal(Signal::TERM));
-        for member in self.processes() {
-            let status = member.wait_exit();
-            ensure!(status.success(), "a member stopped with {status}:\n{}", member.log());
-        }
-        Ok(())
     }
 
     /// Starts a member that is down, and that has been added to the cluster anew.

@@ -223,7 +223,7 @@ impl ControlPlane {
         length: Duration,
         mut finished: impl FnMut(Instant),
     ) -> Result<()> {
-        let rate = nodes as f64 * LEASE_WRITES_PER_NODE_SECOND * (1.0 + 1.0 / LEASE_WRITES_PER_POD_WRITE as f64);
+        let rate = writes_per_second(nodes);
         let start = Instant::now();
         let schedule = (0..).take_while(|number| *number == 0 || start.elapsed() < length);
         let due = stream::iter(schedule).then(async |number| {
@@ -303,6 +303,11 @@ impl ControlPlane {
             turn += 1;
         }
     }
+}
+
+/// The load of `nodes`.
+pub fn writes_per_second(nodes: u64) -> f64 {
+    nodes as f64 * LEASE_WRITES_PER_NODE_SECOND * (1.0 + 1.0 / LEASE_WRITES_PER_POD_WRITE as f64)
 }
 
 /// Reads every pod, as an API server does to fill its watch cache.

@@ -8,7 +8,7 @@ use clap::{Parser, value_parser};
 
 use crate::cluster::{Cluster, Network, System};
 use crate::connection::wait_until_serving;
-use crate::control_plane::ControlPlane;
+use crate::control_plane::{ControlPlane, writes_per_second};
 use crate::figure::{self, Figure};
 
 /// The search ends when the bounds are within this factor of each other.
@@ -58,7 +58,8 @@ pub async fn run(args: Args) -> Result<()> {
             continue;
         }
         let nodes = search(&system, &cluster, &plane, args.nodes[0], length).await?;
-        figure::report(&system.name, "search", &[Figure::count("nodes sustained", nodes)])?;
+        let writes = Figure::new("writes sustained", writes_per_second(nodes), "ops/s");
+        figure::report(&system.name, "search", &[Figure::count("nodes sustained", nodes), writes])?;
 
         plane.compact_to(plane.revision()).await?;
         let alone = plane.saturate(length).await?;

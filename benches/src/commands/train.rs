@@ -1,4 +1,4 @@
-//! The load that the published server is optimized for. The compiler makes whatever it leaves out small instead of fast.
+//! The main load that the published server is optimized for.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -76,6 +76,5 @@ fn train(args: &Args, runtime: &Runtime, cluster: Cluster) -> Result<()> {
             ensure!(measured.errors == 0, "{}: {}", workload.name(), measured.first_error.unwrap_or_default());
         }
     }
-    // A member that is killed writes no profile.
-    cluster.shut_down()
+    Ok(())
 }

@@ -19,7 +19,7 @@ pub fn run(args: &[String]) -> Result<()> {
     } else {
         bench.arg("--b-bin").arg(compat::build_release()?);
     }
-    exec(bench.args(args).env("QUORATE_BIN", server()?))
+    exec(bench.args(args).env("QUORATE_BIN", server_or(program("quorate"))?))
 }
 
 /// Builds the server and the benchmarks. Selecting only one would change the features of shared dependencies.
@@ -32,7 +32,7 @@ pub fn program(name: &str) -> PathBuf {
     target_dir().join("release").join(name)
 }
 
-/// The server to measure: `QUORATE_BIN`, or else the release build.
-pub fn server() -> Result<PathBuf> {
-    Ok(std::path::absolute(std::env::var_os("QUORATE_BIN").map_or_else(|| program("quorate"), PathBuf::from))?)
+/// The server to measure: `QUORATE_BIN`, or else `built`.
+pub fn server_or(built: PathBuf) -> Result<PathBuf> {
+    Ok(std::path::absolute(std::env::var_os("QUORATE_BIN").map_or(built, PathBuf::from))?)
 }

@@ -4,12 +4,15 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 pub use rustix::process::Signal;
 use rustix::process::{Pid, kill_process};
 
 use crate::wait::eventually_blocking;
+
+const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A running process. Dropping it kills the process and, if the test failed, prints the tail of its log.
 #[derive(Debug)]
@@ -122,6 +125,15 @@ impl Process {
         });
     }
 
+    /// Asks the process to exit, and gives it some time.
+    fn terminate(&self) {
+        self.signal(Signal::TERM);
+        let deadline = Instant::now() + EXIT_TIMEOUT;
+        while self.exit_status().is_none() && Instant::now() < deadline {
+            std::thread::sleep(Duration::from_millis(10));
+        }
+    }
+
     fn child(&self) -> MutexGuard<'_, Child> {
         self.child.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -129,6 +141,10 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
+        // A server that is instrumented for profile-guided optimization writes no counts if it is killed.
+        if std::env::var_os("LLVM_PROFILE_FILE").is_some() {
+            self.terminate();
+        }
         self.kill();
         if std::thread::panicking() {
             eprintln!("{}", log_tail(&self.log));

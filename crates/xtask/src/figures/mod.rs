@@ -16,7 +16,7 @@ use serde_json::json;
 
 use crate::cargo::{target_dir, workspace_root};
 use crate::step::{Steps, capture, exec};
-use crate::{bench, etcd, files, tools};
+use crate::{bench, etcd, files, pgo, tools};
 
 const PAGES: [&str; 2] = ["README.md", "docs/concepts/PERFORMANCE.md"];
 
@@ -31,6 +31,7 @@ const BENCHMARKS: &[(&str, &str)] = &[
     ),
     ("space", "quorate-bench space --peer ETCD --pods 30000 --value-bytes 10000 --no-uncompressed"),
     ("control-plane", "quorate-bench nodes QUORATE ETCD --nodes 1000,5000 --no-search --seconds 30"),
+    ("sustained", "quorate-bench nodes QUORATE ETCD --nodes 20000 --seconds 20"),
     ("tls-txn", "quorate-bench --etcd ETCD --scenarios txn,tls --sizes 10000 --seconds 10 --warm-up 0.5"),
     ("large", "quorate-bench --etcd ETCD --scenarios memory,restart,catch-up,restore --sizes 1000000 --settle 6"),
     ("keyspaces", "quorate-bench fleet --seconds 10 idle 100 3"),
@@ -43,6 +44,7 @@ const BENCHMARKS: &[(&str, &str)] = &[
     ("import", "quorate-bench transfer QUORATE 300000 --formats csv"),
     ("watches", "quorate-bench --etcd ETCD --workloads watch --rounds 1 --seconds 10 --warm-up 0.5"),
     ("low-rate", "quorate-bench --etcd ETCD --workloads put --clients 16 --rate 12 --rounds 1 --seconds 20"),
+    ("hour", "quorate-bench hour --nodes 10000 --chart docs/concepts/hour.svg"),
 ];
 
 /// Runs the named benchmarks, or all of them, and rewrites the tables.
@@ -56,9 +58,9 @@ pub fn run(args: &[String]) -> Result<()> {
     } else {
         names.iter().map(|name| find(name)).collect::<Result<_>>()?
     };
-    ensure!(bench::server()?.ends_with("quorate"), "the file in QUORATE_BIN must be named `quorate`");
+    ensure!(server()?.ends_with("quorate"), "the file in QUORATE_BIN must be named `quorate`");
     if no_build.is_empty() {
-        bench::build()?;
+        if std::env::var_os("QUORATE_BIN").is_some() { bench::build()? } else { pgo::build_server()? }
     }
     let mut steps = Steps::default();
     for (name, line) in selected {
@@ -66,6 +68,11 @@ pub fn run(args: &[String]) -> Result<()> {
     }
     steps.run("tables", rewrite_pages);
     steps.finish()
+}
+
+/// The server to measure: `QUORATE_BIN`, or else the one that is published.
+fn server() -> Result<PathBuf> {
+    bench::server_or(pgo::server())
 }
 
 fn find(name: &str) -> Result<(&'static str, &'static str)> {
@@ -79,10 +86,11 @@ fn find(name: &str) -> Result<(&'static str, &'static str)> {
 fn measure(name: &str, line: &str) -> Result<()> {
     let (program, args) = line.split_once(' ').context("the command has no arguments")?;
     let mut command = Command::new(bench::program(program));
-    let mut versions = vec![version(bench::server()?)?];
+    let mut versions = vec![version(server()?)?];
     for word in args.split(' ') {
         let path = locate(word)?;
-        command.arg(path.clone().unwrap_or_else(|| word.into()));
+        let literal = if word.starts_with("docs/") { workspace_root().join(word) } else { word.into() };
+        command.arg(path.as_ref().unwrap_or(&literal));
         versions.extend(path.map(version).transpose()?);
     }
     versions.dedup();
@@ -91,7 +99,7 @@ fn measure(name: &str, line: &str) -> Result<()> {
     let log = dir.join(format!("{name}.jsonl"));
     files::write(&log, "", 0o644)?;
     command.current_dir(&dir).env("TMPDIR", &dir);
-    command.env("QUORATE_BIN", bench::server()?).env("QUORATE_BENCH_FIGURES", &log);
+    command.env("QUORATE_BIN", server()?).env("QUORATE_BENCH_FIGURES", &log);
     let setup = json!({ "command": line, "versions": versions, "cpu": machine::cpu()?, "cores": std::thread::available_parallelism()?.get() });
     machine::wait_until_quiet()?;
     exec(&mut command)?;
@@ -101,7 +109,7 @@ fn measure(name: &str, line: &str) -> Result<()> {
 /// The program that a word of a command stands for, if any. Fetches it if necessary.
 fn locate(word: &str) -> Result<Option<PathBuf>> {
     Ok(match word {
-        "QUORATE" => Some(bench::server()?),
+        "QUORATE" => Some(server()?),
         "ETCD" => Some(etcd::fetch()?),
         "APISERVER" => {
             let path = target_dir().join("tools/conda/bin/kube-apiserver");
