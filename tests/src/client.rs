@@ -22,8 +22,8 @@ use quorate_proto::etcdserverpb::{
     TxnRequest,
 };
 use quorate_proto::mvccpb::KeyValue;
-use quorate_proto::quorate_v1::diagnostics_client::DiagnosticsClient;
 use quorate_proto::quorate_v1::keyspaces_client::KeyspacesClient;
+use quorate_proto::quorate_v1::quorate_client::QuorateClient;
 use quorate_proto::v3lockpb::lock_client::LockClient;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::service::Interceptor;
@@ -179,9 +179,9 @@ impl Client {
         KeyspacesClient::new(self.connection())
     }
 
-    /// Calls about the member itself, without this client's deadline. Quorate only.
-    pub fn diagnostics(&self) -> DiagnosticsClient<Connection> {
-        DiagnosticsClient::new(self.connection())
+    /// Quorate's additions to etcd's API, without this client's deadline.
+    pub fn quorate(&self) -> QuorateClient<Connection> {
+        QuorateClient::new(self.connection())
     }
 
     /// Runs a call under this client's deadline.

@@ -534,9 +534,6 @@ pub struct MemberReportResponse {
     /// keyspace.
     #[prost(bool, tag = "21")]
     pub accepts_clients_as_peers: bool,
-    /// Whether the member is receiving or applying a snapshot from the keyspace's leader.
-    #[prost(bool, tag = "22")]
-    pub is_receiving_snapshot: bool,
 }
 /// A bucket of a latency histogram. Buckets are in ascending order, and empty ones are omitted.
 #[non_exhaustive]

@@ -112,6 +112,9 @@ impl TimelineSide {
 /// Starts every description of a split brain.
 pub const SPLIT_BRAIN: &str = "split brain:";
 
+/// Among the `errors` in the health of a voter that cannot acknowledge writes yet, however few entries it lacks.
+pub const RECEIVING_SNAPSHOT: &str = "it is catching up from a snapshot";
+
 /// An entry of a member's `errors`. etcd's Status call has no other field for these.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberError<'a> {

@@ -3,6 +3,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use quorate_proto::quorate_v1::{CertificateExpiry, MemberReportResponse};
+use quorate_proto::state::RECEIVING_SNAPSHOT;
 
 use super::evaluate::Evaluator;
 use super::recovery::is_split_brain;
@@ -48,7 +49,11 @@ impl Evaluator<'_> {
                     && self.observation.quorum_error.is_none()
                 {
                     let problem = format!("reports: {}", member.errors.join(", "));
-                    let remedy = "Check its log and its connection to the leader";
+                    let remedy = if member.errors.iter().any(|error| error == RECEIVING_SNAPSHOT) {
+                        "Wait until it has caught up. Restarting it or the leader begins the transfer again"
+                    } else {
+                        "Check its log and its connection to the leader"
+                    };
                     self.flag(Severity::Warning, Check::Member, member.label(), problem, remedy);
                 }
                 self.lag(member);
@@ -82,13 +87,6 @@ impl Evaluator<'_> {
         }
         self.measurements.lag_entries = self.measurements.lag_entries.max(Some(lag));
         let severity = self.thresholds.lag_entries.severity(|limit| lag > *limit);
-        // A few entries can hold a lot of data, so their number may be below the threshold.
-        let is_copying = matches!(&member.report, Report::Received(report) if report.is_receiving_snapshot);
-        if is_copying && !member.is_learner {
-            let problem = format!("is {lag} entries behind, and is catching up from a snapshot");
-            let remedy = "Wait until it has caught up. Restarting it or the leader begins the transfer again";
-            return self.flag(severity.max(Severity::Warning), Check::Lag, member.label(), problem, remedy);
-        }
         let remedy = "If the lag does not shrink, check its disk, its CPU and its connection to the leader";
         self.flag(severity, Check::Lag, member.label(), format!("is {lag} entries behind"), remedy);
     }

@@ -153,10 +153,6 @@ fn each_problem_has_a_severity_and_a_summary() {
             |o| (o.members[1].committed_index, o.members[1].applied_index) = (9999, 9999),
             "CRITICAL member b is 10001 entries behind",
         ),
-        (
-            |o| (o.members[1].applied_index, report(o).is_receiving_snapshot) = (19_997, true),
-            "WARNING member b is 3 entries behind, and is catching up from a snapshot",
-        ),
         (|o| report(o).disks[0].free_bytes = 199, "WARNING member b has used 80.1% of its data disk"),
         (|o| report(o).disks[0].free_bytes = 0, "CRITICAL member b has used 100% of its data disk"),
         (|o| report(o).quota_used_bytes = 900, "WARNING member b has used 90% of its quota"),

@@ -268,12 +268,6 @@ impl Node {
         self.running().group.history_id()
     }
 
-    /// Whether this replica is receiving or applying a snapshot from its leader.
-    #[cfg_attr(not(api_check), doc(hidden))]
-    pub fn is_receiving_snapshot(&self) -> bool {
-        self.running().group.is_receiving_snapshot()
-    }
-
     fn with_replica(&self, replica: Arc<Replica>) -> Self {
         let caller = self.caller_in(replica.group.state.keyspace_id);
         Self { default: LocalKeyspace { running: self.default.running.clone(), replica, caller } }

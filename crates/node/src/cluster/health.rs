@@ -11,6 +11,7 @@ use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
 use quorate_core::{AlarmKind, LogIndex, MemberId, Revision, Term};
 use quorate_proto::peer as pb;
+use quorate_proto::state::RECEIVING_SNAPSHOT;
 use std::sync::OnceLock;
 use std::time::Duration;
 
@@ -73,6 +74,9 @@ pub(crate) fn local(group: &Group, config: &Config) -> pb::MemberStatus {
         group.state.quarantine_reason().map(|reason| format!("out of service until it has rebuilt itself: {reason}")),
     );
     errors.extend(group.raft.lineage.split_brain().or_else(|| group.hold_message()));
+    if group.is_receiving_snapshot() && !role.is_learner {
+        errors.push(RECEIVING_SNAPSHOT.to_owned());
+    }
     let has_leader = group.has_leader();
     if !has_leader {
         errors.push(Error::NoLeader.to_string());

@@ -71,7 +71,6 @@ fn report(shared: &SharedState, node: &Node) -> pb::MemberReportResponse {
     report.quota_bytes = quota.limit_bytes;
     report.fsync_latency_micros = u64::try_from(fsync_latency.as_micros()).unwrap_or(u64::MAX);
     report.history_id = node.history_id();
-    report.is_receiving_snapshot = node.is_receiving_snapshot();
     report.version = crate::version::BUILD.to_owned();
     report.max_request_bytes = node.config().request_bytes_max as u64;
     report.min_lease_ttl_seconds = node.config().lease_ttl_seconds_min();

@@ -3,7 +3,8 @@
 use std::os::unix::process::ExitStatusExt;
 use std::time::{Duration, Instant};
 
-use quorate_proto::quorate_v1::MemberReportRequest;
+use quorate_proto::quorate_v1::ClusterHealthRequest;
+use quorate_proto::state::RECEIVING_SNAPSHOT;
 use quorate_testkit::wait::eventually;
 use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::engine_tests;
@@ -104,13 +105,13 @@ async fn a_large_snapshot_does_not_block_writes(engines: Engines) {
         }
     };
     let reports_transfer = async || {
-        let report = cluster.client(lagging).diagnostics().member_report(MemberReportRequest::default()).await;
-        report.map(|report| report.into_inner().is_receiving_snapshot).ok()
+        let health = client.quorate().cluster_health(ClusterHealthRequest {}).await.expect("the members' health");
+        health.get_ref().members.iter().flat_map(|member| &member.errors).any(|error| error == RECEIVING_SNAPSHOT)
     };
     let mut has_reported = false;
     let observe = async {
         loop {
-            has_reported = has_reported || reports_transfer().await == Some(true);
+            has_reported = has_reported || reports_transfer().await;
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
@@ -124,8 +125,8 @@ async fn a_large_snapshot_does_not_block_writes(engines: Engines) {
     // Compare with the transfer time instead of a constant, because a busy machine slows both.
     assert!(slowest < start.elapsed() / 2, "writes wait for the snapshot");
     assert_eq!(client.status().await.expect("a status").raft_term, term);
-    assert!(has_reported, "the member's report hid the transfer");
-    eventually("the report to show its end", async || reports_transfer().await == Some(false)).await;
+    assert!(has_reported, "the members' health hid the transfer");
+    eventually("the transfer's end in the members' health", async || !reports_transfer().await).await;
 }
 
 /// The member misses more than the default of `--wal-keep-bytes`, but less than an eighth of the stored data.
