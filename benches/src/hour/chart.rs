@@ -90,7 +90,9 @@ fn draw(record: &Record, panel: &Panel, top: f64) -> Vec<String> {
     let scale = |value: f64| if panel.is_logarithmic { value.max(1.0).log10() } else { value };
     let y_of = |value| top + PANEL_HEIGHT * (1.0 - scale(value) / scale(grid[grid.len() - 1]));
     let mut lines = vec![format!(r#"<text x="{LEFT}" y="{}" font-weight="bold">{}</text>"#, top - 8.0, panel.title)];
-    for (event, span) in &record.events {
+    // The rarer events lie on top of the others.
+    for (event, span) in Event::ALL.iter().flat_map(|kind| record.events.iter().filter(move |(event, _)| event == kind))
+    {
         let x = x_of(record, span.start);
         let width = (x_of(record, span.end) - x).max(1.0);
         let fill = colour(*event);

@@ -31,7 +31,7 @@ const BENCHMARKS: &[(&str, &str)] = &[
     ),
     ("space", "quorate-bench space --peer ETCD --pods 30000 --value-bytes 10000 --no-uncompressed"),
     ("control-plane", "quorate-bench nodes QUORATE ETCD --nodes 1000,5000 --no-search --seconds 30"),
-    ("sustained", "quorate-bench nodes QUORATE ETCD --nodes 20000 --seconds 20"),
+    ("sustained", "quorate-bench nodes QUORATE ETCD --nodes 20000 --seconds 45"),
     ("tls-txn", "quorate-bench --etcd ETCD --scenarios txn,tls --sizes 10000 --seconds 10 --warm-up 0.5"),
     ("large", "quorate-bench --etcd ETCD --scenarios memory,restart,catch-up,restore --sizes 1000000 --settle 6"),
     ("keyspaces", "quorate-bench fleet --seconds 10 idle 100 3"),
@@ -44,7 +44,7 @@ const BENCHMARKS: &[(&str, &str)] = &[
     ("import", "quorate-bench transfer QUORATE 300000 --formats csv"),
     ("watches", "quorate-bench --etcd ETCD --workloads watch --rounds 1 --seconds 10 --warm-up 0.5"),
     ("low-rate", "quorate-bench --etcd ETCD --workloads put --clients 16 --rate 12 --rounds 1 --seconds 20"),
-    ("hour", "quorate-bench hour --nodes 10000 --chart docs/concepts/hour.svg"),
+    ("hour", "quorate-bench hour --nodes 15000 --chart docs/concepts/hour.svg"),
 ];
 
 /// Runs the named benchmarks, or all of them, and rewrites the tables.

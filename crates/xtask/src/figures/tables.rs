@@ -91,6 +91,31 @@ pub const TABLES: &[Table] = &[
             ("5,000 nodes: write, p50", "control-plane", "5000 nodes: write p50"),
             ("5,000 nodes: write, p99", "control-plane", "5000 nodes: write p99"),
             ("Peak memory of a member", "control-plane", "5000 nodes: peak RSS"),
+            ("Most writes a second with a p99 under 100 ms", "sustained", "search: writes sustained"),
+        ],
+    },
+    Table {
+        name: "hour",
+        columns: SINGLE,
+        rows: &[
+            ("Writes a second", "hour", "long run: writes"),
+            ("Write p99 without other work", "hour", "long run: usual p99"),
+            ("Peak memory of a member", "hour", "long run: memory: peak"),
+            ("Memory in the last quarter hour, divided by the second", "hour", "long run: memory: growth"),
+            ("Peak disk space of a member, with the WAL", "hour", "long run: disk: peak"),
+            ("Disk space in the last quarter hour, divided by the second", "hour", "long run: disk: growth"),
+            ("Longest lag of the backup", "hour", "long run: longest backup lag"),
+        ],
+    },
+    Table {
+        name: "hour-events",
+        columns: &[("Write p99 meanwhile", ": p99", Quorate), ("Longest", ": longest", Quorate)],
+        rows: &[
+            ("Compaction", "hour", "long run: compaction"),
+            ("Upload of a backup's base", "hour", "long run: backup base"),
+            ("List of all pods", "hour", "long run: full list"),
+            ("Replacing a member, until the new one votes", "hour", "long run: replaced member"),
+            ("A killed leader, until it serves again", "hour", "long run: killed leader"),
         ],
     },
     Table {
