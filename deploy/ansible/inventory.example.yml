@@ -5,4 +5,4 @@ quorate:
     db2.example.com: {quorate_zone: b}
     db3.example.com: {quorate_zone: c}
   vars:
-    quorate_package: "{{ inventory_dir }}/../../target/dist/quorate_0.4.0_amd64.deb"
+    quorate_package: "{{ inventory_dir }}/../../target/dist/quorate_0.5.0_amd64.deb"

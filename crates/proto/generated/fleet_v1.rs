@@ -798,6 +798,9 @@ pub struct MemberReport {
     /// Whether its version keeps deleted keyspaces, and has the setting `protect`.
     #[prost(bool, tag = "9")]
     pub knows_undelete: bool,
+    /// Whether its version knows the log entries and catalog fields that 0.5.0 added.
+    #[prost(bool, tag = "10")]
+    pub is_newer_than_0_4: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReplicaReport {

@@ -623,6 +623,9 @@ pub struct MemberStatus {
     /// Whether the replica works, and has at least twice its reserve of disk space.
     #[prost(bool, tag = "16")]
     pub has_spare_disk: bool,
+    /// Whether its version knows the log entries and catalog fields that 0.5.0 added.
+    #[prost(bool, tag = "17")]
+    pub is_newer_than_0_4: bool,
 }
 /// How far a member's write-ahead log has come. Peers remember it, to detect a disk that was restored from an old copy.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

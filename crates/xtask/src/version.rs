@@ -26,8 +26,8 @@ const ARTIFACTS: [&str; 6] = ["quorate ", "quorate_", "quorate-", "quorate-opera
 /// The files and directories that are searched. The changelog is not, because it names earlier versions.
 const SEARCHED: [&str; 5] = ["Cargo.toml", "README.md", "CONTRIBUTING.md", "deploy", "docs"];
 
-/// Names the version that was measured, which a release must not change.
-const FIGURES_PAGE: &str = "PERFORMANCE.md";
+/// These name the version that was measured, which a release must not change.
+const FIGURES_PAGES: [&str; 2] = ["PERFORMANCE.md", "INCIDENTS.md"];
 
 /// Without arguments, checks the copies. With a version, writes it everywhere.
 pub fn run(args: &[String]) -> Result<()> {
@@ -70,7 +70,7 @@ fn outdated(root: &Path, version: &str) -> Result<Vec<(PathBuf, String)>> {
             }
             continue;
         }
-        if name == FIGURES_PAGE {
+        if FIGURES_PAGES.contains(&name.as_str()) {
             continue;
         }
         let bytes = std::fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;

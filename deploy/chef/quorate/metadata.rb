@@ -1,7 +1,7 @@
 # frozen_string_literal: true
 
 name 'quorate'
-version '0.4.0'
+version '0.5.0'
 description 'Runs a Quorate member with autopilot and mutual TLS'
 maintainer 'The Quorate authors'
 license 'Apache-2.0'

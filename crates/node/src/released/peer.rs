@@ -24,6 +24,8 @@ pub(crate) struct PeerSupport {
     pub knows_client_ca: bool,
     /// From the report. It keeps deleted keyspaces, and has the setting `protect`.
     pub knows_undelete: bool,
+    /// From both. It knows the log entries and catalog fields that 0.5.0 added.
+    pub is_newer_than_0_4: bool,
 }
 
 impl PeerSupport {
@@ -33,6 +35,7 @@ impl PeerSupport {
             api_version: (api_version.major > 0).then_some(api_version),
             applies_request_ids: status.supports_request_ids,
             reads_compressed_data: status.compression.is_some(),
+            is_newer_than_0_4: status.is_newer_than_0_4,
             ..Self::default()
         }
     }
@@ -42,6 +45,7 @@ impl PeerSupport {
             knows_weight_and_leader_zone: report.knows_weight_and_leader_zone,
             knows_client_ca: report.knows_client_ca,
             knows_undelete: report.knows_undelete,
+            is_newer_than_0_4: report.is_newer_than_0_4,
             ..Self::default()
         }
     }
@@ -49,7 +53,13 @@ impl PeerSupport {
     /// A status with only this version's flags. The caller adds its compression settings, whose presence is a flag too.
     pub fn own_status() -> MemberStatus {
         let ClusterVersion { major: api_major, minor: api_minor } = API_VERSION;
-        MemberStatus { api_major, api_minor, supports_request_ids: true, ..MemberStatus::default() }
+        MemberStatus {
+            api_major,
+            api_minor,
+            supports_request_ids: true,
+            is_newer_than_0_4: true,
+            ..MemberStatus::default()
+        }
     }
 
     /// A report with only this version's flags.
@@ -58,6 +68,7 @@ impl PeerSupport {
             knows_weight_and_leader_zone: true,
             knows_client_ca: true,
             knows_undelete: true,
+            is_newer_than_0_4: true,
             ..MemberReport::default()
         }
     }
@@ -75,8 +86,9 @@ mod tests {
         let status = MemberStatus { compression: Some(Default::default()), ..PeerSupport::own_status() };
         let support = PeerSupport::from_status(&status);
         assert_eq!(support.api_version, Some(API_VERSION));
-        assert!(support.applies_request_ids && support.reads_compressed_data);
+        assert!(support.applies_request_ids && support.reads_compressed_data && support.is_newer_than_0_4);
         let support = PeerSupport::from_report(&PeerSupport::own_report());
         assert!(support.knows_weight_and_leader_zone && support.knows_client_ca && support.knows_undelete);
+        assert!(support.is_newer_than_0_4);
     }
 }
