@@ -1,4 +1,4 @@
-//! `cargo xtask upgrade` and `cargo xtask api`: the compatibility promises, checked against each release.
+//! `cargo xtask upgrade` and `cargo xtask api`: the compatibility promises, checked against the latest release.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -8,57 +8,35 @@ use anyhow::{Context, Result, bail, ensure};
 use crate::cargo::{PROGRAMS, cargo, product_crates, target_dir, workspace_root};
 use crate::rustdoc::{self, json};
 use crate::step::{Steps, capture, exec};
-use crate::{dependency_cache, files, test, tools};
+use crate::{dependency_cache, test, tools};
 
-/// The commit of version 0.1.0, which the benchmarks compare with.
-const FIRST_RELEASE: &str = "d516861";
-
-/// The commit of version 0.2.0, which the tests of packages upgrade from.
-const PREVIOUS_VERSION: &str = "e691c067";
-
-/// The commit of the latest release.
-const LATEST_RELEASE: &str = "dbd96eca";
-
-/// The commits of all releases.
-const RELEASES: [&str; 4] = [FIRST_RELEASE, "3ad9611", PREVIOUS_VERSION, LATEST_RELEASE];
-
-/// What `upgrade --quick` starts from. The latest release alone would not run the code for members that lack a feature.
-const QUICK_UPGRADES: [&str; 2] = [PREVIOUS_VERSION, LATEST_RELEASE];
+/// The commit of the latest release, 0.4.0. An upgrade from an earlier one goes through it.
+const LATEST_RELEASE: &str = "bde5180b";
 
 /// The model checker turns this on in the current build, whose dependencies a baseline reuses.
 const SHARED_FEATURES: [&str; 2] = ["--features", "serde/rc"];
 
-/// Builds what [`upgrade`] and [`api`] need from outside this tree: the releases' binaries and the API checker.
+/// Builds what [`upgrade`] and [`api`] need from outside this tree: the release's binary and the API checker.
 ///
 /// This never locks the workspace's build directory, so it can run beside the tests.
 pub fn prepare(args: &[String]) -> Result<()> {
-    for baseline in Baseline::select(args, &QUICK_UPGRADES)? {
-        baseline.build()?;
-    }
+    Baseline::select(args)?.build()?;
     tools::fetch_api_checker().map(drop)
 }
 
-/// Builds the previous version and returns its source tree, which has the binary at `target/debug/quorate`.
+/// Builds the latest release and returns its source tree, which has the binary at `target/debug/quorate`.
 pub fn previous_release() -> Result<PathBuf> {
-    let baseline = Baseline::extract(PREVIOUS_VERSION)?;
+    let baseline = Baseline::extract(LATEST_RELEASE)?;
     baseline.build()?;
     Ok(baseline.source)
 }
 
-/// Runs the tests that mix each baseline's binary with the current one.
+/// Runs the tests that mix the baseline's binary with the current one.
 pub fn upgrade(args: &[String]) -> Result<()> {
-    let baselines = Baseline::select(args, &QUICK_UPGRADES)?;
+    let baseline = Baseline::select(args)?;
     tools::fetch_for_tests()?;
-    // First, so that the baselines can reuse its dependencies.
+    // First, so that the baseline can reuse its dependencies.
     test::build()?;
-    let mut steps = Steps::default();
-    for baseline in &baselines {
-        steps.run(&format!("upgrade from {}", baseline.revision), || upgrade_from(baseline));
-    }
-    steps.finish()
-}
-
-fn upgrade_from(baseline: &Baseline) -> Result<()> {
     baseline.build()?;
     exec(
         test::nextest()
@@ -67,32 +45,30 @@ fn upgrade_from(baseline: &Baseline) -> Result<()> {
     )
 }
 
-/// Checks that no product crate has broken the public Rust API of a baseline.
+/// Checks that no product crate has broken the public Rust API of the baseline.
 pub fn api(args: &[String]) -> Result<()> {
-    let baselines = Baseline::select(args, &[LATEST_RELEASE])?;
+    let baseline = Baseline::select(args)?;
     let checker = tools::fetch_api_checker()?;
-    // First, so that the baselines can reuse its dependencies.
+    // First, so that the baseline can reuse its dependencies.
     rustdoc::check()?;
+    baseline.document()?;
+    let mut libraries = product_crates()?;
+    libraries.retain(|name| !PROGRAMS.contains(&name.as_str()) && json(&baseline.target(), name).is_file());
+    ensure!(!libraries.is_empty(), "rustdoc wrote no JSON for {}", baseline.revision);
     let mut steps = Steps::default();
-    for baseline in &baselines {
-        baseline.document()?;
-        let mut libraries = product_crates()?;
-        libraries.retain(|name| !PROGRAMS.contains(&name.as_str()) && json(&baseline.target(), name).is_file());
-        ensure!(!libraries.is_empty(), "rustdoc wrote no JSON for {}", baseline.revision);
-        for name in libraries {
-            let mut check = Command::new(&checker);
-            check.args(["semver-checks", "--release-type", "minor"]);
-            check.arg("--baseline-rustdoc").arg(json(&baseline.target(), &name));
-            check.arg("--current-rustdoc").arg(json(&target_dir(), &name));
-            steps.run(&format!("{name} against {}", baseline.revision), || exec(&mut check));
-        }
+    for name in libraries {
+        let mut check = Command::new(&checker);
+        check.args(["semver-checks", "--release-type", "minor"]);
+        check.arg("--baseline-rustdoc").arg(json(&baseline.target(), &name));
+        check.arg("--current-rustdoc").arg(json(&target_dir(), &name));
+        steps.run(&format!("{name} against {}", baseline.revision), || exec(&mut check));
     }
     steps.finish()
 }
 
-/// Builds version 0.1.0 with optimizations, and returns its binary.
+/// Builds the latest release with optimizations, and returns its binary.
 pub fn build_release() -> Result<PathBuf> {
-    let baseline = Baseline::extract(FIRST_RELEASE)?;
+    let baseline = Baseline::extract(LATEST_RELEASE)?;
     exec(baseline.cargo().args(["build", "--locked", "--release", "--package", "quorate"]))?;
     Ok(baseline.target().join("release").join("quorate"))
 }
@@ -104,13 +80,12 @@ struct Baseline {
 }
 
 impl Baseline {
-    /// The commit that the arguments name, `quick` for `--quick`, or else all releases.
-    fn select(args: &[String], quick: &[&str]) -> Result<Vec<Self>> {
+    /// The commit that the arguments name, or else the latest release.
+    fn select(args: &[String]) -> Result<Self> {
         match args {
-            [] => RELEASES.into_iter().map(Self::extract).collect(),
-            [flag, revision] if flag == "--from" => Ok(vec![Self::extract(revision)?]),
-            [flag] if flag == "--quick" => quick.iter().copied().map(Self::extract).collect(),
-            _ => bail!("expected no arguments, --quick or --from REVISION"),
+            [] => Self::extract(LATEST_RELEASE),
+            [flag, revision] if flag == "--from" => Self::extract(revision),
+            _ => bail!("expected no arguments or --from REVISION"),
         }
     }
 
@@ -153,14 +128,12 @@ impl Baseline {
         rustdoc::write_json(self.cargo(), &self.target(), "--cap-lints=allow")
     }
 
-    /// Copies compiled dependencies from the current build, and from the other releases, whose features are closer.
+    /// Copies compiled dependencies from the current build.
     fn reuse_dependencies(&self) -> Result<()> {
         let lock_file = std::fs::read_to_string(self.source.join("Cargo.lock"))?;
-        let own = self.target().join("debug");
-        let mut builds = vec![target_dir().join("debug")];
-        builds.extend(files::list(&target_dir().join("baseline"))?.iter().map(|source| source.join("target/debug")));
-        for build in builds.iter().filter(|build| **build != own && build.join("deps").is_dir()) {
-            dependency_cache::copy(&lock_file, build, &own)?;
+        let current = target_dir().join("debug");
+        if current.join("deps").is_dir() {
+            dependency_cache::copy(&lock_file, &current, &self.target().join("debug"))?;
         }
         Ok(())
     }
@@ -168,10 +141,6 @@ impl Baseline {
     fn cargo(&self) -> Command {
         let mut command = cargo();
         command.current_dir(&self.source).env("CARGO_TARGET_DIR", self.target());
-        // The current build's copies of these can be reused only with the same settings.
-        for package in ["bytes", "libmimalloc-sys", "tokio", "zstd-sys"] {
-            command.arg("--config").arg(format!("profile.dev.package.{package}.opt-level=1"));
-        }
         command.env("CARGO_INCREMENTAL", "0").env("CARGO_PROFILE_DEV_DEBUG", "false");
         command
     }

@@ -75,7 +75,7 @@ usage: cargo xtask <command>
   advisories            check for vulnerable and yanked crates (downloads the RustSec database)
   examples              run every example in the workspace, and those of the store against a demo cluster too
   bench [--baseline] [ARGS...]
-                        benchmark Quorate against etcd, or with --baseline against version 0.1.0;
+                        benchmark Quorate against etcd, or with --baseline against the latest release;
                         ARGS go to `quorate-bench` (--help lists them)
   figures [--no-build] [NAME...] | --render
                         run the published benchmarks and rewrite the manual's tables; --render only rewrites them
@@ -91,11 +91,9 @@ usage: cargo xtask <command>
                         ARGS go to `quorate-incidents` (--help lists them)
   fuzz [--rounds N] [--seed FIRST]
                         fuzz the on-disk formats for longer than CI does
-  upgrade [--quick | --from REV]
-                        test a rolling upgrade and a rollback under load, from each release or the last two
-  api [--quick | --from REV]
-                        check the public Rust API against each release or the latest
-  prepare [--quick]     build the releases and the checker that `upgrade` and `api` need
+  upgrade [--from REV]  test a rolling upgrade from the latest release, and a rollback, under load
+  api [--from REV]      check the public Rust API against the latest release
+  prepare               build the release and the checker that `upgrade` and `api` need
   sabotage [ARGS...]    check that the simulation detects deliberate bugs (--help lists the ARGS)
   install-tools         fetch the programs that the test suites need into target/tools
 ";

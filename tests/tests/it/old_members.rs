@@ -1,4 +1,4 @@
-//! Formats that must wait for the last member of an earlier version. `cargo xtask upgrade` runs these tests.
+//! Features beside a member of the latest release. `cargo xtask upgrade` runs these tests.
 
 use quorate_client::{Client, ConnectOptions, GetOptions};
 use quorate_core::request_id::{RequestId, Tag};
@@ -52,22 +52,15 @@ async fn replace(cluster: &mut Cluster, member: usize, server: &Server) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs a build of an earlier commit in QUORATE_OLD_BIN"]
-async fn request_ids_have_no_effect_in_a_mixed_version_cluster_until_all_members_know_them() {
+async fn request_ids_take_effect_in_a_mixed_version_cluster() {
     let Some(old) = std::env::var_os("QUORATE_OLD_BIN") else {
         return skip("QUORATE_OLD_BIN, a build of an earlier commit");
     };
     let old = Server::at(old.as_ref());
     let new = Server::find().expect("a server binary");
-    // This flag came in the same release.
-    let knows_request_ids = old.knows("--backup-revert-without-auth");
     let Some(mut cluster) = Cluster::start_with(old.clone(), ClusterSpec::new(3)).await else { return };
     for member in 0..OLD_MEMBER {
         replace(&mut cluster, member, &new).await;
-        cluster.wait_serving().await;
-    }
-    if !knows_request_ids {
-        assert_eq!(applications(&cluster, 0).await, 2);
-        replace(&mut cluster, OLD_MEMBER, &new).await;
         cluster.wait_serving().await;
     }
     let mut nonce = 0;
@@ -76,9 +69,4 @@ async fn request_ids_have_no_effect_in_a_mixed_version_cluster_until_all_members
         applications(&cluster, nonce).await == 1
     };
     eventually("request IDs to take effect", is_applied_once).await;
-    if !knows_request_ids {
-        // It would apply the copies that the others skip.
-        replace(&mut cluster, OLD_MEMBER, &old).await;
-        cluster.wait_exit(OLD_MEMBER).await;
-    }
 }

@@ -70,8 +70,8 @@ mod nightly {
     }
 }
 
-/// Upgrades from an earlier commit's build and rolls back, with mixed versions in between. If that build has keyspaces,
-/// the cluster runs autopilot, and a named keyspace gets the same load as the default one.
+/// Upgrades from the latest release and rolls back, with mixed versions in between. The cluster runs autopilot, and a
+/// named keyspace gets the same load as the default one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs a build of an earlier commit: cargo xtask upgrade"]
 async fn a_rolling_upgrade_and_the_way_back_cost_no_request() {
@@ -82,22 +82,10 @@ async fn a_rolling_upgrade_and_the_way_back_cost_no_request() {
     let new = Server::find().expect("a server binary");
     let bytes = |server: &Server| std::fs::read(server.binary()).expect("a program");
     assert!(bytes(&old) != bytes(&new), "the old and new binaries are identical");
-    let has_keyspaces = old.knows("--listen-keyspace-urls");
-    let has_compression = old.knows("--compression");
-    let started = if has_keyspaces {
-        start_with_autopilot_and_keyspace(old.clone()).await
-    } else {
-        Cluster::start_with(old.clone(), ClusterSpec::new(3).on(Engines::Mixed)).await
-    };
-    let Some(mut cluster) = started else { return };
+    let Some(mut cluster) = start_with_autopilot_and_keyspace(old.clone()).await else { return };
     let member_ids = sorted_member_ids(&cluster).await;
-    let mut clients = vec![Clients::start(&cluster, None).await];
-    if has_keyspaces {
-        clients.push(Clients::start(&cluster, Some(KEYSPACE)).await);
-    }
-    // Until the last member is upgraded, no format changes, and so the others can be rolled back.
+    let clients = [Clients::start(&cluster, None).await, Clients::start(&cluster, Some(KEYSPACE)).await];
     for (member, binary) in [(0, &new), (1, &new), (0, &old), (0, &new), (2, &new)] {
-        assert!(has_compression || (0..3).all(|member| !cluster.log(member).contains(ENABLED)));
         for clients in &clients {
             clients.client.put("compressible", compression::value(member, 20_000), None).await.expect("a put");
         }
@@ -107,18 +95,9 @@ async fn a_rolling_upgrade_and_the_way_back_cost_no_request() {
     for member in 0..3 {
         wait_for_log(&cluster, member, ENABLED).await;
     }
+    // The upgrade alone changes no format that the release checks, so the way back stays open.
     for member in 0..3 {
         stop_and_start(&mut cluster, &clients, member, Some(&old)).await;
-        if has_compression {
-            // The upgrade has changed no format that this release checks, so the way back stays open.
-            cluster.wait_member_ready(member).await;
-            continue;
-        }
-        // The format has now changed. The old binary must report that and leave the data untouched.
-        cluster.wait_exit(member).await;
-        assert!(cluster.log(member).contains("has format"), "{}", cluster.log(member));
-        cluster.set_server(member, new.clone());
-        cluster.restart(member);
         cluster.wait_member_ready(member).await;
     }
     for clients in clients {
