@@ -40,10 +40,20 @@ const FIXTURES: &[(&str, Engines)] = &[
     ("sled-7-encrypted", Engines::Sled),
     ("sled-dbd96eca", Engines::Sled),
     ("redb-dbd96eca-encrypted", Engines::Redb),
+    ("redb-bde5180b", Engines::Redb),
+    ("sled-bde5180b-encrypted", Engines::Sled),
 ];
 
 /// Fixtures that include a snapshot file. Its format does not depend on the engine.
-const SNAPSHOTS: &[&str] = &["redb-d516861", "redb-3-encrypted", "redb-6", "sled-dbd96eca", "redb-dbd96eca-encrypted"];
+const SNAPSHOTS: &[&str] = &[
+    "redb-d516861",
+    "redb-3-encrypted",
+    "redb-6",
+    "sled-dbd96eca",
+    "redb-dbd96eca-encrypted",
+    "redb-bde5180b",
+    "sled-bde5180b-encrypted",
+];
 
 /// The key of the fixtures that are named as encrypted.
 pub const KEY_FLAG: &str = "--encryption-key-command=echo Zml4dHVyZS1maXh0dXJlLWZpeHR1cmUtZml4dHVyZSE=";

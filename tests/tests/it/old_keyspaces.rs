@@ -17,6 +17,8 @@ const FIXTURES: &[(&str, Engines)] = &[
     ("keyspaces-sled-3ad9611-encrypted", Engines::Sled),
     ("keyspaces-redb-dbd96eca", Engines::Redb),
     ("keyspaces-sled-dbd96eca-encrypted", Engines::Sled),
+    ("keyspaces-sled-bde5180b", Engines::Sled),
+    ("keyspaces-redb-bde5180b-encrypted", Engines::Redb),
 ];
 
 async fn connect(cluster: &Cluster, keyspace: &str) -> Client {

@@ -7,7 +7,7 @@ use crate::old_data::unpack;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_administrators_files_of_earlier_builds_still_work() {
-    for fixture in ["setup-e691c067", "setup-dbd96eca"] {
+    for fixture in ["setup-e691c067", "setup-dbd96eca", "setup-bde5180b"] {
         use_files(fixture).await;
     }
 }

@@ -177,13 +177,15 @@ async fn compressed_objects_are_still_restored() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_encrypted_archive_of_the_last_release_is_still_restored() {
-    let Some(archive) = Archive::new() else { return };
-    let key = unpack_and_verify(&archive, "backup-dbd96eca-encrypted");
-    archive.run("verify", &[]).expect_err("the archive needs its key");
-    let restored = archive.restore(ClusterSpec::new(1).flag(&key), &[&key]).await;
-    for command in ["get first", "get second", "--keyspace tenant get second"] {
-        assert_eq!(cli(&archive, &restored, &format!("{command} --print-value-only")).trim(), "0".repeat(50_000));
+async fn encrypted_archives_of_earlier_releases_are_still_restored() {
+    for fixture in ["backup-dbd96eca-encrypted", "backup-bde5180b-encrypted"] {
+        let Some(archive) = Archive::new() else { return };
+        let key = unpack_and_verify(&archive, fixture);
+        archive.run("verify", &[]).expect_err("the archive needs its key");
+        let restored = archive.restore(ClusterSpec::new(1).flag(&key), &[&key]).await;
+        for command in ["get first", "get second", "--keyspace tenant get second"] {
+            assert_eq!(cli(&archive, &restored, &format!("{command} --print-value-only")).trim(), "0".repeat(50_000));
+        }
     }
 }
 
