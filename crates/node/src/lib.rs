@@ -111,8 +111,8 @@ pub use snapshot::restore::{
     import_etcd_with, restore, restore_as, restore_with, snapshot_hash, snapshot_hash_with,
 };
 pub use snapshot::{
-    EtcdRestoreLog, HashedSnapshot, ReplicaSnapshot, SNAPSHOT_CONTEXT, SnapshotReader, SnapshotStatus, etcd_members,
-    snapshot_status, snapshot_status_with,
+    EtcdRestoreLog, HashedSnapshot, ReplicaSnapshot, SNAPSHOT_CONTEXT, SnapshotReader, SnapshotStatus,
+    check_etcd_database, etcd_members, snapshot_status, snapshot_status_with,
 };
 
 #[cfg(doctest)]

@@ -58,16 +58,21 @@ impl Source for File {
 /// # Errors
 /// [`Error::Fatal`] if the file is unreadable or corrupt.
 pub fn etcd_members(disk: &dyn Disk, path: &Path) -> Result<Vec<Bytes>, Error> {
+    Ok(etcd_bucket(disk, path, etcd::MEMBERS)?.into_values().map(Bytes::from).collect())
+}
+
+/// The elements of one small bucket of an etcd database.
+pub(super) fn etcd_bucket(disk: &dyn Disk, path: &Path, name: &[u8]) -> Result<Elements, Error> {
     let read = || -> Result<_, ReadError> {
         let database = Database::open(File(disk.open_read(path)?))?;
-        let mut members = Vec::new();
-        for bucket in database.buckets()?.iter().filter(|bucket| bucket.name() == etcd::MEMBERS) {
+        let mut elements = Elements::new();
+        for bucket in database.buckets()?.iter().filter(|bucket| bucket.name() == name) {
             let mut cursor = bucket.cursor();
             while let Some((_, leaf)) = cursor.next_leaf(&database)? {
-                members.extend(leaf.into_iter().map(|(_, json)| json));
+                elements.extend(leaf.into_iter().map(|(key, value)| (key.to_vec(), value.to_vec())));
             }
         }
-        Ok(members)
+        Ok(elements)
     };
     Ok(read().context(path.display())?)
 }

@@ -21,6 +21,12 @@ pub(crate) enum SnapshotError {
          older ones"
     )]
     EngineBehindLog { purged: u64 },
+    #[error(
+        "{database} lacks writes that are only in etcd's WAL in {wal_dir}, as after a crash. Start etcd on this \
+         directory again, with --force-new-cluster if the other members are gone, and restore a snapshot from \
+         `quorate snapshot save`. To give up those writes instead, restore a copy of the file from another directory"
+    )]
+    EtcdBehindLog { database: PathBuf, wal_dir: PathBuf },
     #[error("member {member:x} is not in the restored cluster")]
     NotAMember { member: MemberId },
     #[error("cannot import into the {engine} engine; use redb or sled")]

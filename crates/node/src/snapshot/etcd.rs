@@ -32,7 +32,7 @@ use std::fmt::Write as _;
 
 pub(super) const KEY: &[u8] = b"key";
 pub(super) const META: &[u8] = b"meta";
-const LEASE: &[u8] = b"lease";
+pub(super) const LEASE: &[u8] = b"lease";
 const AUTH: &[u8] = b"auth";
 const USERS: &[u8] = b"authUsers";
 const ROLES: &[u8] = b"authRoles";
@@ -41,7 +41,7 @@ const MEMBERS_REMOVED: &[u8] = b"members_removed";
 const CLUSTER: &[u8] = b"cluster";
 const ALARM: &[u8] = b"alarm";
 
-const CONSISTENT_INDEX: &[u8] = b"consistent_index";
+pub(super) const CONSISTENT_INDEX: &[u8] = b"consistent_index";
 const TERM: &[u8] = b"term";
 const SCHEDULED_COMPACTION: &[u8] = b"scheduledCompactRev";
 const FINISHED_COMPACTION: &[u8] = b"finishedCompactRev";

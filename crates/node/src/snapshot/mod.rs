@@ -11,6 +11,7 @@ mod database;
 mod encrypted;
 pub(crate) mod error;
 pub(crate) mod etcd;
+mod etcd_tail;
 mod etcd_wal;
 pub(crate) mod file;
 mod hashed;
@@ -25,6 +26,7 @@ mod tests;
 
 pub use database::etcd_members;
 pub(crate) use etcd::member_json;
+pub use etcd_tail::check_etcd_database;
 pub use etcd_wal::EtcdRestoreLog;
 pub(crate) use file::{HashCheck, Opened, SnapshotFile};
 pub use file::{SnapshotStatus, snapshot_status, snapshot_status_with};

@@ -16,7 +16,7 @@ use crate::data_dir::storage::{open_store, wal_completion, wal_dir, wal_options}
 use crate::env::Env;
 use crate::raft::{self, LogId, MemberNode};
 use crate::snapshot::error::SnapshotError;
-use crate::snapshot::{HashCheck, Opened, SnapshotFile};
+use crate::snapshot::{HashCheck, Opened, SnapshotFile, check_etcd_database};
 use crate::timeline::history;
 use bytes::Bytes;
 use quorate_core::{AlarmKind, ClusterId, Delta, MemberId, Revision, SystemChange, Term};
@@ -128,6 +128,7 @@ pub async fn restore_as(
     mut progress: impl FnMut(u64, u64) + Send,
 ) -> Result<(Restored, RestorePurpose), Error> {
     let config = &restore.config;
+    check_etcd_database(env.disk().as_ref(), &restore.snapshot, None)?;
     let members = configured_members(config)?;
     let me = local_member(config, &members)?;
     let members_id = identity::cluster_id(members.keys().copied());

@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use quorate_proto::etcdserverpb::LeaseGrantRequest;
 use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::quorate::Quorate;
 use quorate_tests::tools::program;
@@ -232,6 +233,45 @@ async fn the_printed_command_migrates_a_directory_that_etcd_has_used() {
         fs::rename(dir.join("quorate"), cluster.data_dir(0)).unwrap();
         cluster.set_server(0, quorate_testkit::Server::at(quorate.binary()));
         assert_serves(&mut cluster, &[], "from etcd").await;
+    }
+}
+
+/// An etcd that commits its database only when it stops, after it has acknowledged a put and a grant.
+async fn etcd_with_uncommitted_writes(etcd: &Etcd) -> Cluster {
+    let spec = ClusterSpec::new(1).flag("--backend-batch-interval=1h");
+    let cluster = Cluster::start_with(etcd.server.clone(), spec).await.unwrap();
+    cluster.client(0).put("k", "from etcd").await.unwrap();
+    cluster.client(0).lease().lease_grant(LeaseGrantRequest { id: 7, ttl: 600 }).await.unwrap();
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_directory_of_a_killed_etcd_is_refused_until_etcd_has_applied_its_log() {
+    let Some(versions) = Etcd::all() else { return };
+    let Some(quorate) = Quorate::find() else { return };
+    for etcd in versions {
+        let mut cluster = etcd_with_uncommitted_writes(&etcd).await;
+        cluster.kill9(0);
+        let database = cluster.data_dir(0).join("member/snap/db");
+        let target = cluster.dir().join("restored");
+        let command = ["snapshot", "restore", text(&database), "--skip-hash-check", "--data-dir", text(&target)];
+        let (_, error) = quorate.run_failing(&command);
+        assert!(error.contains("only in etcd's WAL"), "{error}");
+        assert!(!target.exists());
+
+        let (_, error) = quorate.run_failing(&[
+            "server",
+            &format!("--data-dir={}", text(&cluster.data_dir(0))),
+            &format!("--listen-client-urls={}", cluster.endpoint(0)),
+            &format!("--advertise-client-urls={}", cluster.endpoint(0)),
+            &format!("--listen-peer-urls={}", cluster.peer_url(0)),
+        ]);
+        assert!(error.contains("only in etcd's WAL") && !error.contains("snapshot restore"), "{error}");
+
+        cluster.restart(0);
+        cluster.wait_serving().await;
+        cluster.terminate(0).await;
+        quorate.run(&command).unwrap();
     }
 }
 

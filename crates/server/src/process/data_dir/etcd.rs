@@ -30,7 +30,10 @@ fn parse(members: &[Bytes]) -> Option<Vec<Member>> {
 /// Reads the membership of a freshly restored directory. For any other, the error explains how to migrate it.
 pub(super) fn restored_cluster(config: &Config) -> Result<RestoredCluster, Error> {
     let wal_dir = config.wal_dir.clone().unwrap_or_else(|| Layout(&config.data_dir).member().join("wal"));
-    let log = EtcdRestoreLog::read(OsEnv::new().disk().as_ref(), &wal_dir).map_err(files::at(&wal_dir))?;
+    let disk = OsEnv::new().disk();
+    // Here, because the printed command would not find a log that is in a directory of its own.
+    quorate_node::check_etcd_database(disk.as_ref(), &Layout(&config.data_dir).etcd_db(), Some(&wal_dir))?;
+    let log = EtcdRestoreLog::read(disk.as_ref(), &wal_dir).map_err(files::at(&wal_dir))?;
     let cluster = log.and_then(|log| {
         let members = parse(&log.members)?.into_iter().map(|member| (MemberId::new(member.id), member.peer_urls));
         Some(RestoredCluster { local: log.member_id, peer_urls: members.collect() })
@@ -78,9 +81,8 @@ fn migration_error(config: &Config) -> Error {
         ""
     };
     layout.error(&format!(
-        "this is a data directory of etcd, and not an unused one from etcdutl snapshot restore. To migrate it, stop \
-         the clients, shut etcd down cleanly (after a crash its database lacks the last writes), run `{command}` and \
-         start with `{dirs}`{others}"
+        "this is a data directory of etcd, and not an unused one from etcdutl snapshot restore. To migrate it, run \
+         `{command}` and start with `{dirs}`{others}"
     ))
 }
 
