@@ -71,6 +71,8 @@ def identities(proxy: LoadBalancer, passthrough: int, terminating: int | None = 
     for command in [
         "user add root --no-password",
         "user grant-role root root",
+        "user add proxy --no-password",
+        "user grant-role proxy root",
         "user add app:secret",
         "role add app",
         "role grant-permission app readwrite app/ --prefix",
@@ -78,21 +80,22 @@ def identities(proxy: LoadBalancer, passthrough: int, terminating: int | None = 
         "auth enable",
     ]:
         proxy.cli(passthrough, *command.split())
-    cases: list[tuple[int, str, list[str], str, bool]] = [
-        (passthrough, "client", [], "other", True),
-        (passthrough, "app", [], "app/k", True),
-        (passthrough, "app", [], "other", False),
+    denied, anonymous = "permission denied", "user name is empty"
+    cases: list[tuple[int, str, list[str], str, str | None]] = [
+        (passthrough, "client", [], "other", None),
+        (passthrough, "app", [], "app/k", None),
+        (passthrough, "app", [], "other", denied),
     ]
     if terminating:
         cases += [
-            (terminating, "client", [], "app/k", False),
-            (terminating, "app", [], "app/k", False),
-            (terminating, "app", ["--user=app:secret"], "app/k", True),
-            (terminating, "app", ["--user=app:secret"], "other", False),
+            (terminating, "client", [], "app/k", anonymous),
+            (terminating, "app", [], "app/k", anonymous),
+            (terminating, "app", ["--user=app:secret"], "app/k", None),
+            (terminating, "app", ["--user=app:secret"], "other", denied),
         ]
-    for port, identity, login, key, is_allowed in cases:
+    for port, identity, login, key, refusal in cases:
         result = proxy.cli(port, "put", key, "v", *login, identity=identity, check=False)
-        assert result.returncode == 0 if is_allowed else "permission denied" in result.stderr, result
+        assert refusal in result.stderr if refusal else result.returncode == 0, result
 
 
 def no_retry_of_a_sent_write(proxy: LoadBalancer) -> None:
