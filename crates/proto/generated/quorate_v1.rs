@@ -2843,7 +2843,7 @@ pub struct KeyspaceDeleteResponse {
     /// How long the trash keeps the keyspace, unless its disk space is needed. 0 if the data is erased at once.
     #[prost(uint64, tag = "1")]
     pub kept_seconds: u64,
-    /// Whether an undelete may be impossible, because members run an earlier version or lack the space for their copies.
+    /// Never set: a deletion that could not be undone is refused, unless it is a purge.
     #[prost(bool, tag = "2")]
     pub may_lack_copies: bool,
     /// Whether a continuous backup of the keyspace has not confirmed that it has the last writes.

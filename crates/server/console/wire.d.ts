@@ -247,7 +247,7 @@ interface Responses {
   "quorate/diff": DiffResponse;
   "quorate/history": { events?: KeyEvent[]; time_seconds?: string[]; compact_revision?: string; next?: string };
   "quorate/keyspace/create": { root_password?: string };
-  "quorate/keyspace/delete": { kept_seconds?: string; may_lack_copies?: boolean; is_backup_behind?: boolean };
+  "quorate/keyspace/delete": { kept_seconds?: string; is_backup_behind?: boolean };
   "quorate/keyspace/list": { keyspaces: Keyspace[] };
   "quorate/keyspace/undelete": { source: DeletedKeyspace };
   "quorate/keyspace/update": object;

@@ -356,6 +356,23 @@ mod slow {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_deletion_that_could_not_be_undone_needs_purge() {
+        let spec = ClusterSpec::new(1).on_disks_of(512).quorate_flag("--wal-segment-bytes=4194304");
+        let Some(site) = Site::start(spec).await else { return };
+        site.create("a", "1").await;
+        site.create("probe", "1").await;
+        site.run("keyspace delete probe --yes");
+        site.wait_for_copies(0, 1).await;
+        site.cluster.fill_disk_leaving(0, 80 << 20);
+        // The member has noticed the shortage once it gives up this copy.
+        site.wait_for_copies(0, 0).await;
+
+        site.fails("keyspace delete a --yes", "keyspace delete a --purge");
+        assert_eq!(site.value("a"), "1");
+        site.run("keyspace delete a --yes --purge");
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn a_late_deletion_spares_a_namesake_and_only_one_of_two_undeletes_succeeds() {
         let Some(site) = Site::start(ClusterSpec::new(1)).await else { return };
         site.create("a", "old").await;

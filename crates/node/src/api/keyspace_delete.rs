@@ -3,7 +3,6 @@
 use crate::api::Node;
 use crate::env::in_real_time;
 use crate::fleet::KeyspaceError;
-use crate::fleet::admin::deletion::may_lack_copies;
 use crate::fleet::admin::final_backup::{complete_backups, has_backup};
 use quorate_proto::fleet_v1::request::Kind;
 use quorate_proto::quorate_v1::KeyspaceDeleteRequest;
@@ -24,7 +23,8 @@ impl Node {
     ///
     /// # Errors
     /// [`KeyspaceError::NotFound`]; [`KeyspaceError::Invalid`] for the default keyspace or a
-    /// [protected](crate::KeyspaceSettings::protect()) one; no leader in time.
+    /// [protected](crate::KeyspaceSettings::protect()) one; [`KeyspaceError::Placement`] if its members lack the disk
+    /// space to keep it, so that it can only be [purged](Node::purge_keyspace); no leader in time.
     pub async fn delete_keyspace(&self, name: &str) -> Result<(), KeyspaceError> {
         self.delete_keyspace_with(deletion(name, false)).await.map(drop)
     }
@@ -56,15 +56,15 @@ impl Node {
             return Ok(fleet.submit(Kind::Delete(request)).await?.deletion.unwrap_or_default());
         };
         fleet.deletions.check_deletable(&record, &request)?;
+        if !request.purge() {
+            let survey = Box::pin(fleet.surveyor.survey(Some(record.id))).await?;
+            let reserve_bytes = fleet.cluster().state.store.last_engine_disk().map_or(0, |disk| disk.reserve_bytes());
+            fleet.deletions.check_keepable(&record, &survey, reserve_bytes)?;
+        }
         let has_backup = has_backup(&record, &fleet.config.options);
         let call = |member, request| fleet.call(member, request);
-        let backups = async { if has_backup { complete_backups(&record, call).await } else { None } };
-        let (survey, complete_until) =
-            Box::pin(futures::future::join(fleet.surveyor.survey(Some(record.id)), backups)).await;
-        let reserve_bytes = fleet.cluster().state.store.last_engine_disk().map_or(0, |disk| disk.reserve_bytes());
-        let may_lack_copies = may_lack_copies(&record, &survey?, reserve_bytes);
+        let complete_until = if has_backup { Box::pin(complete_backups(&record, call)).await } else { None };
         let mut response = fleet.submit(Kind::Delete(request)).await?.deletion.unwrap_or_default();
-        response.may_lack_copies = may_lack_copies && response.kept_seconds > 0;
         response.is_backup_behind = has_backup && complete_until.is_none_or(|until| until <= Instant::now());
         if response.is_backup_behind {
             tracing::warn!(keyspace = record.name, "the backup of a deleted keyspace may lack its last writes");

@@ -90,9 +90,6 @@ impl DeleteArgs {
         if deleted.is_backup_behind {
             eprintln!("warning: the backup did not catch up in time, so a restore of {name} may lack its last writes");
         }
-        if deleted.may_lack_copies {
-            eprintln!("warning: an undelete may fail, because members run an older version or are short of disk space");
-        }
         if deleted.earlier_deletions > 0 {
             eprintln!("Note: the trash still has an earlier keyspace named {name}; see `quorate trash list`");
         }

@@ -81,6 +81,32 @@ impl Deletions {
         Ok(())
     }
 
+    /// Fails if a deletion would promise an undelete that the members which responded cannot give. An earlier version
+    /// erases its replica, and drops the tombstones if it becomes the leader.
+    ///
+    /// A member keeps a copy only with half of its reserve spare. Its reserve is taken to be `reserve_bytes`.
+    pub fn check_keepable(
+        &self,
+        record: &KeyspaceRecord,
+        survey: &Survey,
+        reserve_bytes: u64,
+    ) -> Result<(), KeyspaceError> {
+        if self.retention_seconds() == 0 {
+            return Ok(());
+        }
+        let has_space = |replica: &Replica| survey.has_disk_space(replica.member_id, reserve_bytes / 2);
+        let cause = match survey.member_without(|support| support.knows_undelete) {
+            Some(member) => format!("member {member} runs a version without a trash"),
+            None if !votes(record, has_space).has_quorum() => "its members are short of disk space".to_owned(),
+            None => return Ok(()),
+        };
+        let name = &record.name;
+        Err(KeyspaceError::Placement(format!(
+            "keyspace {name:?} could not be undeleted, because {cause}; nothing was deleted. To erase it for good, run \
+             `quorate keyspace delete {name} --purge`"
+        )))
+    }
+
     fn retention_seconds(&self) -> u64 {
         if !self.trash.is_durable() {
             return 0;
@@ -114,13 +140,4 @@ impl Deletions {
 fn purge(edit: &mut CatalogEdit, deleted: Deleted) {
     tracing::info!(keyspace = deleted.record.name, keyspace_id = deleted.record.id, "purging a deleted keyspace");
     edit.drop_tombstone(deleted.record.id);
-}
-
-/// Whether the members that responded give a reason to doubt that the keyspace can be undeleted. An earlier version
-/// erases its replica, and drops the tombstones if it becomes the leader.
-///
-/// A member keeps a copy only with half of its reserve spare. Its reserve is taken to be `reserve_bytes`.
-pub(crate) fn may_lack_copies(record: &KeyspaceRecord, survey: &Survey, reserve_bytes: u64) -> bool {
-    let has_space = |replica: &Replica| survey.has_disk_space(replica.member_id, reserve_bytes / 2);
-    survey.member_without(|support| support.knows_undelete).is_some() || !votes(record, has_space).has_quorum()
 }

@@ -201,7 +201,6 @@ function deleteForm({ name, cluster_id, settings: { protect } = {} }) {
       response.kept_seconds
         ? `The trash keeps it for ${duration(Number(response.kept_seconds))}, unless its disk space is needed.`
         : "Its data is erased.",
-      response.may_lack_copies && "Some members cannot keep a copy, so an undelete may be impossible.",
       response.is_backup_behind && "Its backup may lack the last writes.",
     ];
     go("keyspaces", "", sentences.filter(Boolean).join(" "));
