@@ -169,7 +169,7 @@ pub enum ClientCommand {
         override_usage = "quorate lock [OPTIONS] <NAME> [COMMAND]...",
         after_help = "Waits until the lock is free. COMMAND runs with the lock's key in ETCD_LOCK_KEY and a fencing \
                       token, which increases with each holder, in ETCD_LOCK_REV. Exits with COMMAND's exit \
-                      code.\n\nExamples:\n  quorate lock jobs/cleanup\n  quorate lock jobs/cleanup --ttl 5 -- sh -c \
+                      code. If the lock is lost, stops COMMAND and exits with 1.\n\nExamples:\n  quorate lock jobs/cleanup\n  quorate lock jobs/cleanup --ttl 5 -- sh -c \
                       'echo $ETCD_LOCK_REV'"
     )]
     Lock(LockArgs),

@@ -9,20 +9,26 @@ use crate::context::Context;
 use crate::error::CliError;
 
 /// Receives SIGINT, SIGTERM and the SIGHUP of a terminal that closes, which then no longer terminate the process.
-pub struct Signals(Vec<Signal>);
+pub struct Signals(Vec<(SignalKind, Signal)>);
 
 impl Signals {
     /// Installs the signal handlers. Under `nohup`, SIGHUP stays ignored.
     pub fn new() -> Result<Self, CliError> {
         let hangup = quorate_os::is_hangup_delivered().then(SignalKind::hangup);
         let kinds = [SignalKind::interrupt(), SignalKind::terminate()].into_iter().chain(hangup);
-        let signals = kinds.map(signal).collect::<Result<_, _>>();
+        let signals = kinds.map(|kind| Ok((kind, signal(kind)?))).collect::<std::io::Result<_>>();
         signals.map(Signals).map_err(|error| CliError::failed(format!("cannot listen for signals: {error}")))
     }
 
     /// Waits for the next signal.
     pub async fn next(&mut self) {
-        select_all(self.0.iter_mut().map(|signal| Box::pin(signal.recv()))).await;
+        self.next_kind().await;
+    }
+
+    /// Waits for the next signal, and returns which it is.
+    pub(crate) async fn next_kind(&mut self) -> SignalKind {
+        let (_, index, _) = select_all(self.0.iter_mut().map(|(_, signal)| Box::pin(signal.recv()))).await;
+        self.0[index].0
     }
 }
 

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::io::IsTerminal;
 use std::os::fd::AsFd;
 use std::os::unix::net::SocketAddr;
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 use std::{io, thread};
 
@@ -30,6 +30,25 @@ pub fn exit_with_parent() -> io::Result<()> {
         kill_process(getpid(), Signal::KILL)
     };
     thread::Builder::new().name("quorate-parent".into()).spawn(watch).map(drop)
+}
+
+/// Does nothing.
+pub fn adopt_orphans() {}
+
+/// The ID of each visible process that has not exited, with that of its parent.
+pub fn process_parents() -> BTreeMap<u32, u32> {
+    let list = || {
+        let columns = ["-A", "-o", "pid=", "-o", "ppid=", "-o", "stat="];
+        let ps = Command::new("/bin/ps").args(columns).stdout(Stdio::piped()).spawn().ok()?;
+        Some((ps.id(), ps.wait_with_output().ok()?.stdout))
+    };
+    let (ps_id, output) = list().unwrap_or_default();
+    let parse = |line: &str| {
+        let mut fields = line.split_whitespace();
+        let (id, parent) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
+        (id != ps_id && !fields.next()?.starts_with('Z')).then_some((id, parent))
+    };
+    String::from_utf8_lossy(&output).lines().filter_map(parse).collect()
 }
 
 /// Whether SIGHUP is unlikely to be ignored. `nohup` ignores it, and also takes the output off the terminal.

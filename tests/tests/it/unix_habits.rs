@@ -146,27 +146,32 @@ fn ctrl_c_at_a_password_prompt_leaves_the_echo_on() {
 }
 
 #[test]
-fn a_signal_stops_a_locked_command_only_on_request() {
+fn a_signal_stops_a_locked_command_unless_it_is_ignored() {
     let Some(mut home) = with_member() else { return };
-    let hold = |home: &mut Home, launcher: &str, flag: &str, name: &str| {
+    let hold = |home: &mut Home, launcher: &str, name: &str| {
         home.start(&format!(
-            "{launcher} quorate lock {flag} {name} -- sh -c 'echo held; exec sleep 600' >{name} 2>&1 & echo $! >pid"
+            "{launcher} quorate lock {name} --ttl 600 -- sh -c 'echo held; exec sleep 600' >{name} 2>&1 & echo $! >pid"
         ));
         home.wait_for(&format!("cat {name}"), &["held"]);
     };
-    hold(&mut home, "nohup", "--stop-command", "a");
+    hold(&mut home, "nohup", "a");
     home.run("kill -HUP $(cat pid)");
-    for (name, flag, signal, expected) in [
-        ("b", "", "TERM", "waiting for the command"),
-        ("c", "", "HUP", "waiting for the command"),
-        ("d", "--stop-command", "TERM", "terminated"),
-        ("e", "--stop-command", "HUP", "terminated"),
-    ] {
-        hold(&mut home, "env --default-signal=HUP", flag, name);
+    for (name, signal) in [("b", "TERM"), ("c", "HUP")] {
+        hold(&mut home, "env --default-signal=HUP", name);
         home.run(&format!("kill -{signal} $(cat pid)"));
-        home.wait_for(&format!("cat {name}"), &[expected]);
+        home.wait_for(&format!("cat {name}"), &["terminated"]);
     }
-    assert_eq!(home.run("echo $(quorate get --prefix '' --keys-only | cut -c 1)").trim(), "a b c");
+    assert_eq!(home.run("echo $(quorate get --prefix '' --keys-only | cut -c 1)").trim(), "a");
+}
+
+#[test]
+fn an_interrupted_lock_is_held_until_the_last_subprocess_has_exited() {
+    let Some(mut home) = with_member() else { return };
+    let step = r#"trap "sleep 1; quorate get l/ --prefix; exit" TERM; echo held; while :; do sleep 1; done"#;
+    home.start(&format!("quorate lock l --ttl 600 -- sh -c '({step}); true' >out 2>&1 & echo $! >pid"));
+    home.wait_for("cat out", &["held"]);
+    home.run("kill $(cat pid)");
+    home.wait_for("cat out", &["l/", "signal: terminated"]);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 
 use clap::Args;
-use quorate_client::{Client, Leadership, Session};
+use quorate_client::{Client, Leadership};
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse};
 
 use crate::context::Context;
@@ -69,7 +69,7 @@ async fn campaign(name: &OsString, proposal: &OsString, context: &Context) -> Re
     let mut signals = Signals::new()?;
     let outcome = tokio::select! {
         leadership = session.campaign(bytes(name), bytes(proposal)) => match leadership {
-            Ok(leadership) => lead(leadership, &session, &client, context, &mut signals).await,
+            Ok(leadership) => lead(leadership, &client, context, &mut signals).await,
             Err(error) => Err(error.into()),
         },
         () = signals.next() => Err(CliError::failed("context canceled")),
@@ -83,7 +83,6 @@ async fn campaign(name: &OsString, proposal: &OsString, context: &Context) -> Re
 /// blocked.
 async fn lead(
     leadership: Leadership,
-    session: &Session,
     client: &Client,
     context: &Context,
     signals: &mut Signals,
@@ -93,6 +92,6 @@ async fn lead(
     context.print(Reply::Get(&response))?;
     tokio::select! {
         () = signals.next() => release(context, leadership.resign()).await,
-        _ = session.lost() => Err(CliError::failed("elect: session expired")),
+        cause = leadership.lost() => Err(CliError::failed(format!("the leadership is lost ({cause})"))),
     }
 }

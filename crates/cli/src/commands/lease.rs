@@ -147,10 +147,9 @@ async fn keep_alive(args: KeepAliveArgs, context: &Context) -> Result<(), CliErr
         sleep(Duration::from_secs(response.ttl.unsigned_abs()) / 3).await;
         match renew(&client, id, expires).await {
             Ok(renewed) => (response, expires) = renewed,
-            // Like etcdctl, treat a lease that was not renewed within its TTL as expired.
             Err(error) => {
-                eprintln!("lease {id:016x} not renewed in time ({})", describe(&error));
-                break;
+                let message = format!("lease {id:016x} not renewed in time ({})", describe(&error));
+                return Err(CliError::new(Exit::BadConnection, message));
             }
         }
     }

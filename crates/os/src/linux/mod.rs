@@ -6,7 +6,8 @@ mod process_stats;
 pub use memory::{allowed_memory_bytes, lock_memory};
 pub use process_stats::{memory_report, process_stats, thread_stats};
 
-use rustix::process::{Signal, set_parent_process_death_signal};
+use rustix::process::{Signal, getpid, set_child_subreaper, set_parent_process_death_signal};
+use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::AsFd;
 use std::os::linux::net::SocketAddrExt;
@@ -21,6 +22,25 @@ pub fn set_unresponsive_timeout(socket: impl AsFd, timeout: Duration) -> io::Res
 /// Has this process killed when its present parent exits.
 pub fn exit_with_parent() -> io::Result<()> {
     Ok(set_parent_process_death_signal(Some(Signal::KILL))?)
+}
+
+/// Makes this process the parent of each descendant whose own parent exits from now on, if the kernel allows it.
+pub fn adopt_orphans() {
+    let _ = set_child_subreaper(Some(getpid()));
+}
+
+/// The ID of each visible process that has not exited, with that of its parent.
+pub fn process_parents() -> BTreeMap<u32, u32> {
+    let read = |entry: std::fs::DirEntry| {
+        let id = entry.file_name().to_str()?.parse().ok()?;
+        let stat = std::fs::read(entry.path().join("stat")).ok()?;
+        let stat = String::from_utf8_lossy(&stat);
+        // The program's name comes first, in parentheses, and may contain anything.
+        let mut fields = stat.rsplit_once(')')?.1.split_whitespace();
+        fields.next().filter(|state| *state != "Z")?;
+        Some((id, fields.next()?.parse().ok()?))
+    };
+    std::fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(read).collect()
 }
 
 /// Whether SIGHUP is known not to be ignored. `nohup` ignores it, and a handler would undo that.

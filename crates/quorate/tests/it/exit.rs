@@ -26,22 +26,62 @@ fn closed_stderr_does_not_abort_the_process() {
     assert_eq!(get.wait().unwrap().code(), Some(1));
 }
 
-#[test]
-fn losing_a_lock_while_its_command_runs_prints_a_warning() {
-    let server = Etcd::start(&quorate_server());
-    // The command runs until this file exists, or for a minute.
-    let done = server.dir().join("done");
-    let script = r#"echo $ETCD_LOCK_KEY; for _ in $(seq 600); do test -e "$0" || sleep 0.1; done"#;
-    let mut holder = start(&server.endpoint(), &["lock", "l", "--", "sh", "-c", script, done.to_str().unwrap()]);
-    let mut stdout = BufReader::new(holder.stdout.take().unwrap());
+/// Starts a command, and returns it with the first line that it prints, such as its key.
+fn hold(server: &Etcd, line: &[&str]) -> (Child, String) {
+    let mut holder = start(&server.endpoint(), &[&["--command-timeout=60s"], line].concat());
     let mut key = String::new();
-    stdout.read_line(&mut key).unwrap();
-    let lease = key.trim().strip_prefix("l/").expect("the lock key");
-    assert!(start(&server.endpoint(), &["lease", "revoke", lease]).wait().unwrap().success());
-    let mut errors = BufReader::new(holder.stderr.take().unwrap()).lines();
-    assert!(errors.any(|line| line.unwrap().contains("the lock is lost")), "no warning was printed");
-    std::fs::write(done, "").unwrap();
-    assert!(holder.wait().unwrap().success());
+    BufReader::new(holder.stdout.as_mut().unwrap()).read_line(&mut key).unwrap();
+    (holder, key.trim().to_owned())
+}
+
+fn run(server: &Etcd, line: &[&str]) {
+    assert!(start(&server.endpoint(), &[&["--command-timeout=60s"], line].concat()).wait().unwrap().success());
+}
+
+/// Checks that `holder` fails with `message`. Its output ends only once every process that it started has exited.
+#[track_caller]
+fn assert_fails(holder: Child, message: &str) -> String {
+    let output = holder.wait_with_output().unwrap();
+    assert!(output.status.code() == Some(1) && String::from_utf8_lossy(&output.stderr).contains(message), "{output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[test]
+fn losing_a_lock_stops_its_command_and_fails_although_that_succeeds() {
+    let server = Etcd::start(&quorate_server());
+    let script = "trap 'exit 0' TERM; (echo $ETCD_LOCK_KEY; sleep 100; echo survived)";
+    let (holder, key) = hold(&server, &["lock", "l", "--ttl=600", "--", "sh", "-c", script]);
+    run(&server, &["lease", "revoke", key.strip_prefix("l/").expect("the lock key")]);
+    assert_eq!(assert_fails(holder, "so the command was stopped"), "");
+}
+
+#[test]
+fn losing_a_lock_kills_a_subprocess_that_ignores_sigterm() {
+    let server = Etcd::start(&quorate_server());
+    let script = "(trap '' TERM; echo $ETCD_LOCK_KEY; sleep 100; echo survived); echo next step";
+    let (holder, key) = hold(&server, &["lock", "l", "--ttl=600", "--", "sh", "-c", script]);
+    run(&server, &["del", &key]);
+    assert_eq!(assert_fails(holder, "so the command was stopped"), "");
+}
+
+#[test]
+fn a_lock_that_is_lost_as_its_command_ends_is_a_failure() {
+    let server = Etcd::start(&quorate_server());
+    let script = r#"echo; exec "$0" --endpoints "$1" --command-timeout=60s del "$ETCD_LOCK_KEY""#;
+    let (holder, _) = hold(&server, &["lock", "l", "--ttl=600", "--", "sh", "-c", script, QUORATE, &server.endpoint()]);
+    assert_fails(holder, "the lock is lost");
+}
+
+#[test]
+fn a_holder_without_a_command_fails_when_its_key_is_deleted() {
+    let server = Etcd::start(&quorate_server());
+    for (line, message) in
+        [(["lock", "l", "--ttl=600"], "the lock is lost"), (["elect", "e", "me"], "leadership is lost")]
+    {
+        let (holder, key) = hold(&server, &line);
+        run(&server, &["del", &key]);
+        assert_fails(holder, message);
+    }
 }
 
 #[test]
@@ -69,6 +109,18 @@ mod slow {
     use super::*;
 
     const SESSION_TTL: Duration = Duration::from_secs(60);
+
+    #[test]
+    fn keep_alive_fails_when_an_outage_outlasts_the_lease() {
+        let server = Etcd::start(&quorate_server());
+        let keeper = eventually_blocking("a renewal before the lease expires", || {
+            let (_, granted) = hold(&server, &["lease", "grant", "5"]);
+            let (keeper, renewed) = hold(&server, &["lease", "keep-alive", granted.split(' ').nth(1)?]);
+            renewed.contains("keepalived").then_some(keeper)
+        });
+        drop(server);
+        assert_eq!(keeper.wait_with_output().unwrap().status.code(), Some(2));
+    }
 
     #[test]
     fn elect_does_not_wait_for_its_session_when_the_cluster_is_unreachable() {
