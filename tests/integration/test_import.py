@@ -122,7 +122,8 @@ def test_dynamodb(daemons, work):
 
     first = aws("dynamodb scan --table-name orders --max-items 15")
     file.write_text(first)
-    assert "the scan has more pages" in cluster.cli("import", file, *options, "--dry-run").stderr
+    refused = cluster.cli("import", file, *options, check=False)
+    assert refused.returncode == 1 and "has more pages" in refused.stderr
     rest = aws("dynamodb scan --table-name orders --starting-token", json.loads(first)["NextToken"])
     file.write_text(first + rest)
     assert load(cluster, "pages/", file, *options) == expected

@@ -64,6 +64,10 @@ impl Problems {
         self.0.len() >= PROBLEMS_MAX
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Fails with [`Error::Invalid`] if there is any problem.
     pub fn into_result(self) -> Result<(), Error> {
         if self.0.is_empty() { Ok(()) } else { Err(Error::Invalid(self)) }

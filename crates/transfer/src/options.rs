@@ -72,14 +72,16 @@ pub struct ImportOptions {
     pub columns: Vec<String>,
     /// The line of the CSV header, from 1. By default it is the row that names the key fields.
     pub header_line: Option<u64>,
-    /// The escaping of a Cassandra file. By default the content selects it.
+    /// The escaping of a Cassandra file. By default it is single, and a file that fits both is rejected.
     pub backslashes: Option<Backslashes>,
-    /// The meaning of quotes in a CSV file. By default they enclose cells, and a file that fits both is reported.
+    /// The meaning of quotes in a CSV file. By default they enclose cells, and a file that fits both is rejected.
     pub quotes: Option<Quotes>,
     /// The cells of a CSV file without key fields. By default they are encoded if it has all columns of an export.
     pub cells: Option<Cells>,
     /// Accepts leases whose TTL the input does not record. The caller cannot grant those again.
     pub allows_unknown_ttl: bool,
+    /// Accepts a DynamoDB scan or an etcdctl response that says that more keys follow, and drops Consul's flags.
+    pub allows_incomplete: bool,
 }
 
 impl ImportOptions {

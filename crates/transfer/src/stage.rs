@@ -10,7 +10,8 @@ use encoding_rs::Encoding;
 use crate::collector::Collector;
 use crate::error::Stop;
 use crate::input::{self, Inputs};
-use crate::json::dynamodb::{self, Pages};
+use crate::json::dynamodb;
+use crate::json::pages::Pages;
 use crate::limit::RecordLimit;
 use crate::table::cassandra;
 use crate::text::Text;
@@ -41,7 +42,7 @@ impl Staged {
         location.describe(&self.file_names)
     }
 
-    /// What was skipped or inferred, for the user to check.
+    /// The titles, row numbers and notes that were skipped, and a row that looks like a total, for the user to check.
     pub fn warnings(&self) -> &[Finding] {
         &self.warnings
     }
@@ -94,7 +95,10 @@ pub fn stage_with_limit(
         }
     }
     let Stager { mut collector, pages, .. } = stager;
-    pages.warn_if_incomplete(&mut collector);
+    // A bad record would count as a missing one.
+    if !options.allows_incomplete && collector.problems.is_empty() {
+        pages.check_complete(&mut collector);
+    }
     let record_count = collector.record_count();
     collector.problems.into_result()?;
     if let ([_], [manifest], Some(ImportFormat::DynamoDb)) = (paths, &inputs.manifests[..], options.format) {
@@ -132,7 +136,7 @@ impl Stager<'_> {
             return Ok((input::open(path).map_err(Stop::Fatal)?, self.options.backslashes));
         }
         let mut file = input::open_seekable(path).map_err(Stop::Fatal)?;
-        let backslashes = cassandra::detect_backslashes(Text::open(&file, self.encoding)?.reader, &mut self.collector)?;
+        let backslashes = cassandra::detect_backslashes(Text::open(&file, self.encoding)?.reader)?;
         file.rewind().map_err(|error| Stop::Fatal(input::open_error(path, error)))?;
         Ok((file, Some(backslashes)))
     }

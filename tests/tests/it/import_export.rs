@@ -6,7 +6,7 @@ use std::io::{Read as _, Write as _};
 use std::process::{Command, Stdio};
 
 use quorate_client::{Client, ConnectOptions, GetOptions, Op, PutOptions, Txn};
-use quorate_testkit::wait::WAIT_TIMEOUT;
+use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
 use quorate_testkit::{Process, Server, free_address};
 use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::quorate::Quorate;
@@ -166,7 +166,8 @@ async fn existing_keys_dry_runs_and_bad_files() {
     site.fails("import open.csv --key id", &["line 2: the record is too large: over 16 MiB of input"]);
     site.fails("import in.csv --cert in.csv --key id", &["--tls-key"]);
     let offline = format!("import in.csv --dry-run --command-timeout 100ms --endpoints {}", free_address());
-    assert!(site.run(&offline).starts_with("Dry run of 4 records\n"));
+    let offline = site.command(&offline).output().unwrap();
+    assert!(offline.status.code() == Some(2) && offline.stdout.starts_with(b"Dry run of 4 records\n"), "{offline:?}");
     assert_eq!((site.revision().await, &*site.run("lease list")), (revision, "found 0 leases\n"));
 
     assert!(site.run("import in.csv --existing skip --leases skip").contains("1 written, 1 unchanged, 2 skipped"));
@@ -178,6 +179,15 @@ async fn existing_keys_dry_runs_and_bad_files() {
     piped.stdin.take().unwrap().write_all(site.run(&format!("export --rev {revision}")).as_bytes()).unwrap();
     let summary: serde_json::Value = serde_json::from_slice(&piped.wait_with_output().unwrap().stdout).unwrap();
     assert_eq!((&summary["written"], &*site.run("get copy/changed --print-value-only")), (&2.into(), "old\n"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lock_in_an_export_of_the_past_expires_after_the_import() {
+    let Some(site) = Site::start(ClusterSpec::new(1)).await else { return };
+    site.run("lock job --ttl 600 true");
+    site.run("export --rev 2 --output past.jsonl");
+    assert!(site.run("import past.jsonl").contains("1 written"));
+    eventually("the lock to be free", async || site.keys().await.is_empty()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -4,7 +4,6 @@
 //! export never has.
 
 use super::object::{Object, string};
-use crate::collector::Collector;
 use crate::error::Stop;
 use crate::export::{cell, fields};
 use crate::{ImportFormat, ImportOptions, Lease, Location, Record};
@@ -70,14 +69,15 @@ impl<'a> Dump<'a> {
     }
 
     /// Reports what only the whole file shows.
-    pub fn finish(self, collector: &mut Collector<'_>) -> Result<(), Stop> {
+    pub fn finish(self) -> Result<(), Stop> {
         if let Some(location) = self.first_consul_record.filter(|_| self.options.format != Some(ImportFormat::Consul)) {
-            let message = "decoding the values from base64, as `consul kv export` writes them; pass --format consul to \
-                           confirm that, or --key key to store each record as JSON";
-            collector.warn(location, message.to_owned());
+            let message = "this looks like `consul kv export`, whose values are base64; pass --format consul to decode \
+                           them, or --key key to store each record as JSON";
+            return Err(Stop::at(location.line, message));
         }
-        if let Some(location) = self.first_consul_flags {
-            collector.warn(location, "Consul's flags are not imported, and this key has some".to_owned());
+        if let Some(location) = self.first_consul_flags.filter(|_| !self.options.allows_incomplete) {
+            let message = "this key has Consul flags, which cannot be stored; pass --allow-incomplete to drop them";
+            return Err(Stop::at(location.line, message));
         }
         let may_be_keys_only = !self.has_etcd_value && self.options.format != Some(ImportFormat::Etcdctl);
         match self.first_etcd_record {
@@ -96,13 +96,6 @@ pub(super) fn is_empty_response(object: &Object<'_>) -> bool {
     let header = object.get("header").and_then(Object::parse);
     header.is_some_and(|header| header.get("revision").is_some())
         && object.iter().all(|(name, _)| matches!(name, "header" | "count" | "more"))
-}
-
-/// Checks what is left of a response of `etcdctl get` without its keys.
-pub(super) fn check_response(response: &Object<'_>, location: Location, collector: &mut Collector<'_>) {
-    if response.get("more") == Some("true") {
-        collector.warn(location, "etcdctl's --limit cut this response short, so keys may be missing".to_owned());
-    }
 }
 
 /// Consul's HTTP API writes the same fields as its export, with capital letters.

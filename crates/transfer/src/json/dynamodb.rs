@@ -1,12 +1,11 @@
-//! Converts DynamoDB's typed attributes to plain JSON, and checks that an export or a scan is complete.
+//! Converts DynamoDB's typed attributes to plain JSON, and checks that an export is complete.
 
 use std::path::Path;
 
 use serde_json::value::RawValue;
 
 use super::object::{Object, string};
-use crate::collector::Collector;
-use crate::{Error, Location, Problems, display_key, input};
+use crate::{Error, Problems, display_key, input};
 
 /// Twice DynamoDB's own limit on nesting.
 const DEPTH_MAX: usize = 64;
@@ -109,27 +108,6 @@ fn write_typed(kind: &str, json: &str, depth: usize, out: &mut String) -> Result
         _ => return Err(format!("unknown DynamoDB type {}", display_key(kind.as_bytes()))),
     }
     Ok(())
-}
-
-/// Tracks whether the scan responses of an import include a final page.
-#[derive(Debug, Default)]
-pub(crate) struct Pages {
-    has_final_page: bool,
-    last: Option<Location>,
-}
-
-impl Pages {
-    pub(super) fn add(&mut self, page: &Object<'_>, location: Location) {
-        let has_field = |name| page.get(name).is_some_and(|json| json != "null");
-        self.has_final_page |= !has_field("LastEvaluatedKey") && !has_field("NextToken");
-        self.last = Some(location);
-    }
-
-    pub fn warn_if_incomplete(&self, collector: &mut Collector<'_>) {
-        if let Some(location) = self.last.filter(|_| !self.has_final_page) {
-            collector.warn(location, "the scan has more pages, which are not in the input".to_owned());
-        }
-    }
 }
 
 /// Compares the number of items read with the number in an export's `manifest-summary.json`.

@@ -5,6 +5,7 @@ pub(crate) mod dynamodb;
 mod frames;
 mod mongodb;
 pub(crate) mod object;
+pub(crate) mod pages;
 
 use std::borrow::Cow;
 use std::io::BufRead;
@@ -15,9 +16,9 @@ use crate::limit::RecordLimit;
 use crate::text::{NOT_UTF8, count_newlines};
 use crate::{ImportFormat, ImportOptions, Location, Record, display_key};
 use dumps::Dump;
-use dynamodb::Pages;
 use frames::{Frames, Kind};
 use object::{Object, compact, string};
+use pages::Pages;
 
 pub(crate) fn read(
     text: impl BufRead,
@@ -36,7 +37,6 @@ pub(crate) fn read(
         let location = Location { element: frame.element, ..collector.at(frame.line) };
         match (frame.kind, parse(frame.bytes)) {
             (Kind::Broken(cause), _) => collector.add(location, Err(cause.to_owned()))?,
-            (Kind::Page, Ok((_, page))) if is_dump => dumps::check_response(&page, location, collector),
             (Kind::Page, Ok((_, page))) => pages.add(&page, location),
             (Kind::Page, Err((_, message))) => collector.add(location, Err(message))?,
             (Kind::Record, Err((lines_before, message))) => {
@@ -56,7 +56,7 @@ pub(crate) fn read(
             }
         }
     }
-    dump.finish(collector)
+    dump.finish()
 }
 
 /// An error comes with the number of lines that precede it in `bytes`.

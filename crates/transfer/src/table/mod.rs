@@ -3,6 +3,7 @@
 pub(crate) mod cassandra;
 mod header;
 mod quotes;
+mod row_numbers;
 mod rows;
 
 use std::borrow::Cow;
@@ -16,8 +17,9 @@ use crate::export::fields::{COLUMNS, Fields, NEEDS_KEY};
 use crate::limit::RecordLimit;
 use crate::text::Text;
 use crate::{Backslashes, Cells, ImportOptions, Record, display_key};
-use header::{Layout, check_width, has_row_number, same_name};
+use header::{Layout, check_width, same_name};
 use quotes::QuoteCheck;
+use row_numbers::RowNumbers;
 use rows::{Dialect, Row, Rows};
 
 /// `backslashes` is set for Cassandra's format.
@@ -53,13 +55,13 @@ pub(crate) fn read(
     let mut quotes =
         QuoteCheck::new(table.dialect, has_quoted_header || options.quotes.is_some() || backslashes.is_some());
     let mut total_line = None;
-    let mut warned = HashSet::new();
+    // `--columns` with an empty name asks to skip that column, and an export needs only its own.
+    let mut row_numbers = (options.columns.is_empty() && !table.is_certain_export).then(RowNumbers::default);
     while let Some(row) = rows.next()? {
         quotes.add(row, table.dialect.separator);
-        for doubt in table.doubts(row) {
-            if warned.insert(doubt) {
-                collector.warn(collector.at(row.line), doubt.to_owned());
-            }
+        table.check_unambiguous(row).map_err(|message| Stop::at(row.line, message))?;
+        if let Some(row_numbers) = &mut row_numbers {
+            row_numbers.add(&table.names, row, collector)?;
         }
         let record = table.record(row);
         total_line = record.as_ref().is_ok_and(is_total).then_some(row.line).filter(|_| !table.is_export);
@@ -68,7 +70,7 @@ pub(crate) fn read(
     if let Some(line) = total_line {
         collector.warn(collector.at(line), "the last row looks like a total, but is imported as a record".to_owned());
     }
-    quotes.finish(table.is_certain_export, collector)
+    quotes.finish(table.is_certain_export)
 }
 
 fn is_total(record: &Record) -> bool {
@@ -128,29 +130,18 @@ impl Table {
         Ok(Table { names, keys: indexes, is_export, is_certain_export, cells, backslashes, dialect, guesses_padding })
     }
 
-    /// What `record` assumes about a row, for the user to check.
-    fn doubts(&self, row: &Row) -> Vec<&'static str> {
-        let mut doubts = Vec::new();
+    /// Fails if `record` would change a cell on a mere guess.
+    fn check_unambiguous(&self, row: &Row) -> Result<(), &'static str> {
         if self.guesses_padding && row.is_trimmed {
-            doubts.push("removing the spaces around cells; to keep them, pass --cells literal");
+            return Err("ambiguous spaces around a cell; pass --cells literal to keep them, or --cells encoded to \
+                        remove them as in an export");
         }
         let guesses_encoding = self.is_certain_export && self.cells.is_none();
-        if !guesses_encoding && !self.names[0].is_empty() {
-            return doubts;
+        if guesses_encoding && row.cells().unwrap_or_default().into_iter().any(cell::is_base64_of_text) {
+            return Err("ambiguous base64: cell, which an export would not write; pass --cells literal to keep it as \
+                        text, or --cells encoded to decode it");
         }
-        let cells = row.cells().unwrap_or_default();
-        if has_row_number(&self.names, &cells) {
-            doubts.push(
-                "skipping the unnamed first column as row numbers; to keep it, name all columns with \
-                --columns and --header-line",
-            );
-        }
-        if guesses_encoding && cells.iter().any(|text| cell::is_base64_of_text(text)) {
-            doubts.push(
-                "decoding a base64: cell that an export would not write; to keep it as text, pass --cells literal",
-            );
-        }
-        doubts
+        Ok(())
     }
 
     /// The bytes of a key, value, lease or TTL. An error is a predicate, as for [`Fields::set`].

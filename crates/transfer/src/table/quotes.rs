@@ -4,7 +4,6 @@
 //! any quoting. There, a cell that starts with a quote and a later one that ends with a quote would merge their rows.
 
 use super::rows::{Dialect, Row};
-use crate::collector::Collector;
 use crate::error::Stop;
 
 const CHOOSE: &str = "pass --quotes literal if quotes are part of the text, or --quotes csv if they enclose cells";
@@ -12,7 +11,8 @@ const CHOOSE: &str = "pass --quotes literal if quotes are part of the text, or -
 /// Collects the rows of one file that have quoted cells.
 #[derive(Default)]
 pub(super) struct QuoteCheck {
-    /// The user chose a reading, the header is quoted, or a row has the right width only if its quotes enclose cells.
+    /// The user chose a reading, the header is quoted, a cell doubles the quotes in its text, or a row has the right
+    /// width only if its quotes enclose cells.
     is_settled: bool,
     is_often_unquoted: bool,
     first_quoted_line: Option<u64>,
@@ -29,7 +29,9 @@ impl QuoteCheck {
             return;
         }
         let Ok(cells) = row.cells() else { return };
-        if cells.len() == 1 || !has_full_lines(&cells, separator) {
+        // In a table of one column, any line would be a complete row.
+        let is_plain_list = cells.len() == 1 && !self.is_often_unquoted;
+        if row.has_doubled_quote || is_plain_list || !has_full_lines(&cells, separator) {
             self.is_settled = true;
         } else if cells.iter().any(|cell| cell.contains(['\r', '\n'])) {
             self.first_merged_line.get_or_insert(row.line);
@@ -38,21 +40,18 @@ impl QuoteCheck {
         }
     }
 
-    /// Reports the file if both readings fit all of it. An export is known to quote cells, but has no line breaks.
-    pub fn finish(self, is_export: bool, collector: &mut Collector<'_>) -> Result<(), Stop> {
+    /// Rejects the file if both readings fit all of it. An export is known to quote cells, but has no line breaks.
+    pub fn finish(self, is_export: bool) -> Result<(), Stop> {
         if self.is_settled {
             return Ok(());
         }
-        if let Some(line) = self.first_merged_line {
-            let doubt = "a quoted cell joins lines that would each be a complete row";
-            if self.is_often_unquoted {
-                return Err(Stop::at(line, format!("ambiguous quotes: {doubt}; {CHOOSE}")));
-            }
-            collector.warn(collector.at(line), format!("{doubt}; {CHOOSE}"));
-        } else if let Some(line) = self.first_quoted_line.filter(|_| self.is_often_unquoted && !is_export) {
-            collector.warn(collector.at(line), format!("removing the quotes around a cell; {CHOOSE}"));
+        let merged =
+            self.first_merged_line.map(|line| (line, "a quoted cell joins lines that would each be a complete row"));
+        let quoted = self.first_quoted_line.filter(|_| self.is_often_unquoted && !is_export);
+        match merged.or(quoted.map(|line| (line, "a cell is in quotes that it does not need"))) {
+            Some((line, doubt)) => Err(Stop::at(line, format!("ambiguous quotes: {doubt}; {CHOOSE}"))),
+            None => Ok(()),
         }
-        Ok(())
     }
 }
 

@@ -46,6 +46,8 @@ pub(super) struct Row {
     pub is_terminated: bool,
     pub has_quoted_cell: bool,
     pub has_stray_quote: bool,
+    /// Whether a quoted cell has a pair of quotes that stands for one.
+    pub has_doubled_quote: bool,
     /// Whether spaces around an unquoted cell were removed.
     pub is_trimmed: bool,
     bytes: Vec<u8>,
@@ -125,6 +127,7 @@ impl<'a, R: BufRead> Rows<'a, R> {
         row.is_terminated = false;
         row.has_quoted_cell = false;
         row.has_stray_quote = false;
+        row.has_doubled_quote = false;
         row.is_trimmed = false;
         let mut state = State::CellStart;
         let mut is_escaped = false;
@@ -171,6 +174,7 @@ impl<'a, R: BufRead> Rows<'a, R> {
                     (State::CellStart, b' ') if is_padded => row.is_trimmed = true,
                     (State::AfterQuote, b'"') => {
                         state = State::Quoted;
+                        row.has_doubled_quote = true;
                         row.bytes.push(byte);
                     }
                     (State::AfterQuote | State::Closed, b' ' | b'\t') => state = State::Closed,

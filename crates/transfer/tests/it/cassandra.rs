@@ -22,10 +22,10 @@ const ESCAPED_TWICE: &str = r#"id,text,tags
 
 #[test]
 fn both_kinds_of_escaping_give_the_stored_text() {
-    let twice = import_every_form(ESCAPED_TWICE, &options(Cassandra, "id"));
+    let mut double = options(Cassandra, "id");
+    double.backslashes = Some(Backslashes::Double);
+    let twice = import_every_form(ESCAPED_TWICE, &double);
     expect![[r#"
-        warning: f, line 4: reading \\n as a newline and \\\\ as one backslash, as cqlsh writes them on Python 3.10+;
-          if that is wrong, pass --backslashes single
         1 = {"id":"1","text":"say \"hi\"","tags":null}
         2 = {"id":"2","text":"a, \"b\"","tags":"{'x', 'y'}"}
         3 = {"id":"3","text":"one\ntwo\u0000","tags":"0x00ff"}
@@ -36,14 +36,15 @@ fn both_kinds_of_escaping_give_the_stored_text() {
 }
 
 #[test]
-fn a_windows_path_is_ambiguous_until_another_escape_or_the_option_decides() {
+fn a_doubled_backslash_is_ambiguous_until_another_escape_or_the_option_decides() {
     let mut options = options(Cassandra, "id");
     let plan = "id\na\\\\nb\nPlan B:\\\\nwait\n";
     expect![[r#"
-        f, line 3: ambiguous backslashes: this line has either a Windows path or an escape after a colon;
-          pass --backslashes double if cqlsh ran on Python 3.10+, otherwise --backslashes single
+        f, line 2: ambiguous backslashes: cqlsh escapes them once or twice, and this file fits both;
+          pass --backslashes double if cqlsh ran on Python 3.10 or later, otherwise --backslashes single
     "#]]
     .assert_eq(&import(plan, &options));
+    assert!(import(ESCAPED_TWICE, &options).starts_with("f, line 4: ambiguous backslashes"));
     assert_eq!(import("id\nC:\\\\temp\\\\", &options), "C:\\temp\\ = {\"id\":\"C:\\\\temp\\\\\"}\n");
     options.backslashes = Some(Backslashes::Double);
     assert!(import(plan, &options).contains(r#"{"id":"Plan B:\nwait"}"#));

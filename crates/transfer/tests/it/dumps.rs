@@ -32,13 +32,26 @@ fn what_an_etcdctl_response_lacks_is_reported() {
           if the values are really empty, pass --format etcdctl
         f, line 1 (array element 1): the key has a lease, but etcdctl does not record its TTL;
           pass --leases detach to keep such keys forever, or --leases skip to leave them out
-        warning: f, line 1: etcdctl's --limit cut this response short, so keys may be missing
-        a = 1
+        f, line 1: this response has more pages, which are not in the input;
+          add them, or pass --allow-incomplete to import only this part
     "#]]
     .assert_eq(&[&keys_only, &leased, &limited].map(|text| import(text, &ImportOptions::default())).concat());
     let mut chosen = options(Etcdctl, "");
     chosen.allows_unknown_ttl = true;
-    assert_eq!([keys_only, leased].map(|text| import(text, &chosen)), ["a = \n", "a = 1\n"]);
+    chosen.allows_incomplete = true;
+    assert_eq!([keys_only, leased, limited].map(|text| import(text, &chosen)), ["a = \n", "a = 1\n", "a = 1\n"]);
+}
+
+#[test]
+fn the_pages_of_an_etcdctl_range_must_add_up() {
+    let page = |key: &str, rest| response(&format!(r#"{{"key":"{key}","mod_revision":2,"value":"MQ=="}}"#), rest);
+    let [first, second, last] = [
+        page("YQ==", r#""more":true,"count":3"#),
+        page("Yg==", r#""more":true,"count":2"#),
+        page("Yw==", r#""count":1"#),
+    ];
+    assert_eq!(import(format!("{first}{second}{last}"), &ImportOptions::default()), "a = 1\nb = 1\nc = 1\n");
+    assert!(import(format!("{first}{last}"), &ImportOptions::default()).contains("has more pages"));
 }
 
 #[test]
@@ -46,13 +59,15 @@ fn consul_exports_are_decoded() {
     let export = "[\n\t{\n\t\t\"key\": \"a/\",\n\t\t\"flags\": 0,\n\t\t\"value\": \"MA==\"\n\t},\n\
                   {\"key\":\"a/b\",\"flags\":42,\"value\":\"MQ==\"}\n]\n";
     expect![[r#"
-        warning: f, line 2 (array element 1): decoding the values from base64, as `consul kv export` writes them;
-          pass --format consul to confirm that, or --key key to store each record as JSON
-        warning: f, line 7 (array element 2): Consul's flags are not imported, and this key has some
-        a/ = 0
-        a/b = 1
+        f, line 2: this looks like `consul kv export`, whose values are base64;
+          pass --format consul to decode them, or --key key to store each record as JSON
+        f, line 7: this key has Consul flags, which cannot be stored;
+          pass --allow-incomplete to drop them
     "#]]
-    .assert_eq(&import_every_form(export, &ImportOptions::default()));
+    .assert_eq(&[ImportOptions::default(), options(Consul, "")].map(|options| import(export, &options)).concat());
+    let mut without_flags = options(Consul, "");
+    without_flags.allows_incomplete = true;
+    assert_eq!(import_every_form(export, &without_flags), "a/ = 0\na/b = 1\n");
     let api = r#"[{"LockIndex":0,"Key":"a/","Flags":0,"Value":null},{"Key":"b","Flags":0,"Value":"MQ=="}]"#;
     assert_eq!(import(api, &options(Consul, "")), "a/ = \nb = 1\n");
 }

@@ -33,13 +33,16 @@ fn scans_and_exports_give_the_same_records() {
 }
 
 #[test]
-fn a_scan_without_its_last_page_is_reported() {
+fn a_scan_without_its_last_page_is_rejected() {
     let page = r#"{"Items":[{"id":{"S":"a"}}],"LastEvaluatedKey":{"id":{"S":"a"}}}"#;
     expect![[r#"
-        warning: f, line 1: the scan has more pages, which are not in the input
-        a = {"id":"a"}
+        f, line 1: this response has more pages, which are not in the input;
+          add them, or pass --allow-incomplete to import only this part
     "#]]
     .assert_eq(&import(page, &options(DynamoDb, "id")));
+    let mut partial = options(DynamoDb, "id");
+    partial.allows_incomplete = true;
+    assert_eq!(import(page, &partial), "a = {\"id\":\"a\"}\n");
 }
 
 #[test]

@@ -190,12 +190,10 @@ fn markers_are_decoded_only_in_an_export_or_by_choice() {
           pass --cells literal to keep it as text, or --cells encoded to decode it as in an export
         f, line 3: the value "\'007" is ambiguous;
           pass --cells literal to keep it as text, or --cells encoded to decode it as in an export
-        warning: f, line 2: removing the spaces around cells;
-          to keep them, pass --cells literal
-        a = 1
-        warning: f, line 2: decoding a base64: cell that an export would not write;
-          to keep it as text, pass --cells literal
-        a = ABC
+        f, line 2: ambiguous spaces around a cell;
+          pass --cells literal to keep them, or --cells encoded to remove them as in an export
+        f, line 2: ambiguous base64: cell, which an export would not write;
+          pass --cells literal to keep it as text, or --cells encoded to decode it
     "#]]
     .assert_eq(&files.map(|text| import(text, &options)).concat());
     options.cells = Some(Cells::Literal);
@@ -204,7 +202,7 @@ fn markers_are_decoded_only_in_an_export_or_by_choice() {
         ["a = base64:QUJD\nb = '007\n", "a =  1\n", "a = base64:QUJD\n"]
     );
     options.cells = Some(Cells::Encoded);
-    assert_eq!(import(typed, &options), "a = ABC\nb = 007\n");
+    assert_eq!(files.map(|text| import(text, &options)), ["a = ABC\nb = 007\n", "a = 1\n", "a = ABC\n"]);
     assert!(!import(export(&tricky_keys(), ExportFormat::Csv), &ImportOptions::default()).contains("warning"));
 }
 

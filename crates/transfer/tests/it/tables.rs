@@ -147,18 +147,16 @@ fn the_list_of_problems_is_limited() {
 }
 
 #[test]
-fn quotes_that_may_be_text_are_reported() {
+fn quotes_that_may_be_text_are_rejected() {
     let merged = "id\tt\n1\t\"Open\n\n2\tDisc 12\"\n";
     let files = [merged, &merged.replace('\t', ","), "id|t\n1|\"a\"\n", "id\tt\n1\t\"a\" b\n2\t\"c\n"];
     expect![[r#"
         f, line 2: ambiguous quotes: a quoted cell joins lines that would each be a complete row;
           pass --quotes literal if quotes are part of the text, or --quotes csv if they enclose cells
-        warning: f, line 2: a quoted cell joins lines that would each be a complete row;
+        f, line 2: ambiguous quotes: a quoted cell joins lines that would each be a complete row;
           pass --quotes literal if quotes are part of the text, or --quotes csv if they enclose cells
-        1 = {"id":"1","t":"Open\n\n2,Disc 12"}
-        warning: f, line 2: removing the quotes around a cell;
+        f, line 2: ambiguous quotes: a cell is in quotes that it does not need;
           pass --quotes literal if quotes are part of the text, or --quotes csv if they enclose cells
-        1 = {"id":"1","t":"a"}
         f, line 2: text follows a closing quote;
           a quote inside a quoted cell must be doubled;
           if quotes are part of the text, pass --quotes literal
@@ -180,4 +178,25 @@ fn quotes_that_may_be_text_are_reported() {
         2 = {"id":"2","t":"Disc 12\""}
     "#]]
     .assert_eq(&import(merged, &chosen));
+}
+
+#[test]
+fn a_doubled_quote_shows_that_a_tab_separated_file_quotes_its_cells() {
+    let saved_by_a_spreadsheet = "id\tt\n1\t\"a, b\"\n2\t\"12\"\" disc\"\n";
+    expect![[r#"
+        1 = {"id":"1","t":"a, b"}
+        2 = {"id":"2","t":"12\" disc"}
+    "#]]
+    .assert_eq(&import(saved_by_a_spreadsheet, &options(Csv, "id")));
+}
+
+#[test]
+fn an_unnamed_column_that_may_hold_ids_is_skipped_only_on_request() {
+    let mut options = options(Csv, "name");
+    for text in [",name\n4711,a\n", ",name\n0,a\n7,b\n"] {
+        assert!(import(text, &options).contains("does not count the rows"), "{text:?}");
+    }
+    options.header_line = Some(1);
+    options.columns = vec![String::new(), "name".to_owned()];
+    assert_eq!(import(",name\n4711,a\n", &options), "a = {\"name\":\"a\"}\n");
 }

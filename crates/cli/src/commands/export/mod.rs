@@ -21,6 +21,10 @@ use crate::past::{BackupArg, Past};
 use crate::signals::Signals;
 use scan::Scan;
 
+/// The TTL that stands for that of a lease which has ended since the exported revision, and is no longer known. Without
+/// a lease, an imported lock would be held forever.
+const ENDED_LEASE_TTL_SECONDS: i64 = 10;
+
 /// Arguments of `export`.
 #[derive(Debug, Clone, Args)]
 #[command(
@@ -86,11 +90,9 @@ impl ExportArgs {
         let progress = Progress::new("exporting", Unit::Keys);
         let mut leases = HashMap::new();
         let mut count = 0;
-        let mut detached = 0_u64;
         while let Some(page) = scan.next_page().await? {
             for kv in &page {
                 let lease = look_up_lease(client, kv.lease, &mut leases).await?;
-                detached += u64::from(kv.lease != 0 && lease.is_none());
                 writer.write(&kv.key, &kv.value, lease).map_err(failed)?;
             }
             count += page.len() as u64;
@@ -100,9 +102,6 @@ impl ExportArgs {
         }
         writer.finish().and_then(Output::commit).map_err(failed)?;
         progress.clear();
-        if detached > 0 {
-            eprintln!("Warning: keys exported without their lease, which has ended since that revision: {detached}");
-        }
         if self.path().is_some() || io::stderr().is_terminal() {
             eprintln!("Exported {count} {} at revision {}", if count == 1 { "key" } else { "keys" }, scan.revision);
         }
@@ -133,18 +132,15 @@ impl ExportArgs {
     }
 }
 
-/// Returns `None` for ID 0 and for a lease that no longer exists.
-async fn look_up_lease(
-    client: &Client,
-    id: i64,
-    known: &mut HashMap<i64, Option<Lease>>,
-) -> Result<Option<Lease>, CliError> {
+/// Returns `None` for ID 0.
+async fn look_up_lease(client: &Client, id: i64, known: &mut HashMap<i64, Lease>) -> Result<Option<Lease>, CliError> {
     if id == 0 {
         return Ok(None);
     }
     if let Some(lease) = known.get(&id) {
-        return Ok(*lease);
+        return Ok(Some(*lease));
     }
-    let ttl_seconds = client.lease().lease_time_to_live(LeaseTimeToLiveRequest { id, keys: false }).await?.granted_ttl;
-    Ok(*known.entry(id).or_insert((ttl_seconds > 0).then(|| Lease::new(id, ttl_seconds))))
+    let granted = client.lease().lease_time_to_live(LeaseTimeToLiveRequest { id, keys: false }).await?.granted_ttl;
+    let ttl_seconds = if granted > 0 { granted } else { ENDED_LEASE_TTL_SECONDS };
+    Ok(Some(*known.entry(id).or_insert(Lease::new(id, ttl_seconds))))
 }

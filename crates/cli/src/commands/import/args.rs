@@ -30,7 +30,7 @@ pub struct ImportArgs {
     #[arg(value_name = "FILE", required = true)]
     pub(super) files: Vec<PathBuf>,
 
-    /// Format of the files [default: jsonl, csv, etcdctl or consul, by content]
+    /// Format of the files [default: jsonl, csv or etcdctl, by content]
     #[arg(long, value_enum, ignore_case = true)]
     format: Option<Format>,
 
@@ -70,17 +70,21 @@ pub struct ImportArgs {
     #[arg(long, value_name = "NUMBER")]
     header_line: Option<u64>,
 
-    /// How many times cqlsh escaped backslashes [default: by content]
+    /// How many times cqlsh escaped backslashes [default: single, if the content proves it]
     #[arg(long, value_enum, value_name = "COUNT")]
     backslashes: Option<Escaping>,
 
-    /// Whether quotes enclose CSV cells or are text [default: csv; a file that fits both is reported]
+    /// Whether quotes enclose CSV cells or are text [default: csv; a file that fits both is rejected]
     #[arg(long, value_enum, value_name = "MEANING")]
     quotes: Option<Quoting>,
 
     /// Whether base64:, json: and ' mark encoded cells in a key,value CSV file [default: encoded in an export]
     #[arg(long, value_enum, value_name = "MEANING")]
     cells: Option<CellSyntax>,
+
+    /// Import a scan that lacks pages, a response that --limit cut short, or Consul's keys without their flags
+    #[arg(long)]
+    allow_incomplete: bool,
 
     /// Private key (PEM) for --cert
     // The ID is that of the global `--key`, so this takes its place after `import` and sets the same option.
@@ -180,6 +184,7 @@ impl ImportArgs {
         options.separator = self.delimiter;
         options.columns.clone_from(&self.columns);
         options.header_line = self.header_line;
+        options.allows_incomplete = self.allow_incomplete;
         options.backslashes = self.backslashes.map(|escaping| match escaping {
             Escaping::Single => Backslashes::Single,
             Escaping::Double => Backslashes::Double,

@@ -33,15 +33,15 @@ impl ImportArgs {
             outcome = importer.run(&client, &staged) => outcome,
             () = signals.next() => return Err(CliError::new(Exit::Interrupted, format!("interrupted: {written}"))),
         };
-        let counts = match outcome {
-            Ok(counts) => Some(counts),
+        match outcome {
+            Ok(counts) => self.report(&staged, Some(counts), context.options.write_out),
             Err(Error::Cluster(error)) if self.dry_run && is_unreachable(&error) => {
-                eprintln!("Warning: only the input was checked, because the cluster is unavailable: {error}");
-                None
+                self.report(&staged, None, context.options.write_out)?;
+                let message = format!("only the input was checked, because the cluster is unavailable: {error}");
+                Err(CliError::new(Exit::BadConnection, message))
             }
-            Err(error) => return Err(error.into()),
-        };
-        self.report(&staged, counts, context.options.write_out)
+            Err(error) => Err(error.into()),
+        }
     }
 
     /// `counts` is `None` if a dry run could not reach the cluster.
