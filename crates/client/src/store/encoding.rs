@@ -23,6 +23,14 @@ pub trait Encode<V: ?Sized> {
     /// # Errors
     /// The value cannot be stored.
     fn encode(key: &[u8], value: &V) -> Result<Vec<u8>, Error>;
+
+    /// Encodes the value that an update has made of `stored`. Override it to keep what decoding has left out.
+    ///
+    /// # Errors
+    /// The value cannot be stored, or only by losing a part of `stored`.
+    fn encode_update(key: &[u8], value: &V, _stored: &[u8]) -> Result<Vec<u8>, Error> {
+        Self::encode(key, value)
+    }
 }
 
 /// The encoding that stores bytes and strings as they are.

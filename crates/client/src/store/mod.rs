@@ -30,6 +30,8 @@ pub mod provider;
 mod remote;
 mod scope;
 mod transaction;
+#[cfg(feature = "serde")]
+mod unknown_fields;
 mod update;
 
 use std::sync::Arc;
@@ -195,7 +197,7 @@ pub trait Store: Clone + Send + Sync + 'static {
     }
 
     /// As [`update`](Store::update), for a JSON value. A stored value that is not a `T` fails with
-    /// [`Error::InvalidValue`], and stays as it is.
+    /// [`Error::InvalidValue`], and stays as it is. Fields that `T` does not know are kept; see [`Json`].
     ///
     /// ```
     /// # async fn example(db: &impl quorate_client::store::Store) -> Result<(), quorate_client::Error> {

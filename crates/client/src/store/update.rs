@@ -111,7 +111,10 @@ pub(super) async fn run_typed<E: Decode + Encode<V>, V>(
 ) -> Result<E::Value, Error> {
     let decode = |stored: &[u8]| E::decode(&key, Bytes::copy_from_slice(stored));
     let change_bytes = |old: Option<&[u8]>| {
-        let new = E::encode(&key, &change(old.map(decode).transpose()?))?;
+        let new = match old {
+            Some(stored) => E::encode_update(&key, &change(Some(decode(stored)?)), stored)?,
+            None => E::encode(&key, &change(None))?,
+        };
         // A type may write what it cannot read, and then no later update would work.
         decode(&new).map(|_| Some(new))
     };

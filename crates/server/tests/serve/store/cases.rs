@@ -214,6 +214,14 @@ pub async fn typed_values(db: AnyStore) {
     assert_eq!(db.get_json("floats").await, Ok(Some(floats)));
     db.put("from-a-file", "\u{feff}7\r\n").await.unwrap();
     assert_eq!(db.get_json("from-a-file").await, Ok(Some(7)));
+
+    #[derive(serde::Serialize, serde::Deserialize)]
+    struct FirstVersion {
+        old: u32,
+    }
+    db.put("versions", r#"{"old":1,"new":2}"#).await.unwrap();
+    db.update_json("versions", |_| FirstVersion { old: 3 }).await.unwrap();
+    assert_eq!(db.get("versions").await.unwrap().unwrap().value, r#"{"old":3,"new":2}"#);
 }
 
 pub async fn mirrors(db: AnyStore) {

@@ -65,8 +65,6 @@ async fn one_function_runs_embedded_and_remotely() -> Outcome {
 struct Limits {
     connections: u32,
     read_only: bool,
-    #[serde(flatten)]
-    newer_fields: serde_json::Map<String, serde_json::Value>,
 }
 
 #[tokio::test]
@@ -87,7 +85,7 @@ async fn data() -> Outcome {
     assert_eq!(versions.next().await.unwrap()?.kv, None); // the deletion
 
     let limits: Scope<Json<Limits>> = db.scope("limits/").json();
-    limits.put("web", &Limits { connections: 100, ..Limits::default() }).await?;
+    limits.put("web", &Limits { connections: 100, read_only: false }).await?;
 
     // Read the current state, then watch it without a gap.
     let mut entries = limits.scan().await?;
