@@ -142,6 +142,11 @@ impl ConnectOptions {
         self
     }
 
+    /// Whether a [keyspace](Self::keyspace) is selected, which may be `default`.
+    pub fn has_keyspace(&self) -> bool {
+        self.keyspace.is_some()
+    }
+
     /// Sets whether calls avoid hops between members. Default true.
     ///
     /// Writes and linearizable reads then go to the leader, unless that would take them out of the client's

@@ -41,6 +41,15 @@ impl Cli {
         serde_json::from_str(&self.run(&format!("{line} -w json"))).unwrap()
     }
 
+    /// Standard output of a command that does only a part of its job, and fails with `expected`.
+    #[track_caller]
+    pub fn partly_fails(&self, line: &str, expected: &str) -> String {
+        let output = self.quorate.command().args(self.words(line)).output().unwrap();
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.code() == Some(1) && error.contains(expected), "{line}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+
     #[track_caller]
     pub fn fails(&self, line: &str, expected: &str) {
         let (_, error) = self.quorate.run_failing(&self.words(line));
@@ -193,4 +202,29 @@ async fn no_request_goes_to_a_server_that_ignores_the_selection() {
     }
     assert_eq!(*paths.lock().unwrap(), BTreeSet::from(["/grpc.health.v1.Health/Check".to_owned()]));
     assert_eq!(cli.run("--keyspace default put key value"), "OK\n");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn migrate_fills_the_default_keyspace_beside_tenants_only_if_it_is_named() {
+    let Some(quorate) = Quorate::find() else { return };
+    let spec = ClusterSpec { keyspace_listeners: vec!["tenant".into()], ..ClusterSpec::new(1) };
+    let (Some(source), Some(target)) = tokio::join!(Cluster::start(ClusterSpec::new(1)), Cluster::start(spec)) else {
+        return;
+    };
+    let mut cli = Cli { quorate, endpoint: source.endpoint(0) };
+    cli.run("put key value");
+    cli.run("user add root --no-password");
+    cli.endpoint = target.endpoint(0);
+    cli.run("keyspace create tenant");
+    let migrate = format!("migrate --from {} --cutover", source.endpoint(0));
+    cli.fails(&migrate, "--keyspace default if you mean that");
+    cli.fails(&format!("{migrate} --keyspace="), "--keyspace default if you mean that");
+    assert_eq!([cli.run("user list"), cli.run("get key")], ["", ""]);
+
+    // A keyspace's own port names it too.
+    cli.endpoint = target.keyspace_endpoint(0, "tenant");
+    cli.run(&migrate);
+    cli.endpoint = target.endpoint(0);
+    cli.run(&format!("{migrate} --keyspace default"));
+    assert_eq!([cli.run("get key"), cli.run("--keyspace tenant get key")], ["key\nvalue\n"; 2]);
 }

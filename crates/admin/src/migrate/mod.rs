@@ -82,7 +82,8 @@ pub struct Migrator {
 
 impl Migrator {
     /// Migrates from `source`, whose user needs the root role. The target need not be running yet. Its options need
-    /// credentials if the source has authentication enabled.
+    /// credentials if the source has authentication enabled. In a cluster with named keyspaces, they must select
+    /// `default` by name to migrate into it, because its root administers all the others.
     pub fn new(
         source: Client,
         target_endpoints: impl IntoIterator<Item = impl Into<String>>,
@@ -100,9 +101,9 @@ impl Migrator {
         }
     }
 
-    /// Migrates into a named keyspace, which may be empty or missing. A missing one, and one that ordinary writes cannot
-    /// seed, is restored from a snapshot. Only that uses `admin_options`, which must log in as the root of the default
-    /// keyspace.
+    /// Migrates into a named keyspace, which may be empty or, unless this is the cutover, missing. A missing one, and one
+    /// that ordinary writes cannot seed, is restored from a snapshot. Only that uses `admin_options`, which must log in
+    /// as the root of the default keyspace.
     ///
     /// If the keyspace then needs a `root` and the source has none, it gets `root_password`. Without one, a password is
     /// generated, and given to the [reporter](Self::reporter).
@@ -231,6 +232,13 @@ impl Migrator {
         let needs_login = accounts.is_enabled();
         let (existing, reason) = match target::connect(self).await {
             Err(error) if self.keyspace.is_some() && error.is(|error| error.code() == Some(Code::NotFound)) => {
+                // With a mistyped name, the cutover would succeed and leave the real migration unfinished.
+                if self.cutover {
+                    return Err(Error::Unsuitable(format!(
+                        "there is no migration to cut over ({error}). Check --keyspace; to migrate in one step, first \
+                         run `quorate keyspace create`"
+                    )));
+                }
                 (None, "it does not exist".to_owned())
             }
             target => match target::prepare(&source, accounts, target?, self).await? {

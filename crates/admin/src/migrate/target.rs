@@ -69,6 +69,13 @@ pub async fn prepare(source: &Cluster, accounts: Accounts, target: Cluster, migr
     if header.revision > 1 {
         return resume(source, Existing { target, header }, migrator).await;
     }
+    if !migrator.target_options.has_keyspace() && has_tenants(&target).await? {
+        return Err(Error::Unsuitable(
+            "the cluster has named keyspaces, and the source's root would administer them all as the root of the \
+             default keyspace. Add --keyspace NAME, or --keyspace default if you mean that"
+                .to_owned(),
+        ));
+    }
     let own = Accounts::read(&target).await?;
     let has_root = own.has_root();
     let own = if migrator.keyspace.is_some() { own.without_root() } else { own };
@@ -144,6 +151,14 @@ async fn resume(source: &Cluster, existing: Existing, migrator: &Migrator) -> Re
             )))
         }
         Err(error) => Err(error),
+    }
+}
+
+async fn has_tenants(target: &Cluster) -> Result<bool> {
+    match target.client.keyspace_list().await {
+        // The caller is the target's root, so this is a named keyspace's own port, or a version without keyspaces.
+        Err(error) if !is_transient(&error) => Ok(false),
+        keyspaces => Ok(target.tag(keyspaces)?.iter().any(|keyspace| keyspace.name != "default")),
     }
 }
 

@@ -64,7 +64,11 @@ async fn a_second_cutover_spares_the_leases_of_clients_that_have_moved() {
     let lease = source.client.lease_grant(600).await.unwrap().id;
     source.client.put("service", "up", PutOptions::new().lease(lease)).await.unwrap();
     let migrate = migrate_into("a", &source, &target);
-    migrate.expect(&["--cutover"], 0, "keyspace a does not exist, so this starts a new migration");
+    migrate.expect(&["--cutover"], 1, "there is no migration to cut over");
+    assert_eq!(target.client.keyspace_list().await.unwrap().len(), 1);
+    let follower = migrate.follow();
+    migrate.expect(&["--cutover"], 0, "Cutover complete");
+    expect_exit(&follower, 0, "Cutover complete");
     // No client has moved yet.
     let follower = migrate.follow();
     migrate.expect(&["--cutover"], 0, "Cutover complete");
@@ -78,7 +82,6 @@ async fn a_second_cutover_spares_the_leases_of_clients_that_have_moved() {
         migrate.expect(options, 1, "clients already hold leases on the target");
     }
     assert_eq!(to.get("service", None).await.unwrap().kvs.len(), 1);
-    Migrate::new(&source, &target).expect(&["--cutover"], 0, "whose root administers all the others");
 }
 
 mod slow {

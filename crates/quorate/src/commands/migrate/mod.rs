@@ -1,6 +1,5 @@
 //! `migrate`: seeds a Quorate cluster from a running etcd, follows it, and verifies the result at cutover.
 
-mod mistakes;
 mod seed;
 
 use std::sync::Arc;
@@ -95,9 +94,6 @@ impl MigrateArgs {
     /// Connects to the source, and seeds the target's data directory if there is one.
     async fn prepare(&self, context: &Context) -> Result<Migrator, CliError> {
         let source = connect("source", &self.source_context(context)).await?;
-        if !self.seed.is_requested() {
-            mistakes::confirm_target(context, self.cutover).await?;
-        }
         let endpoints = context.endpoints().await?;
         let mut migrator = Migrator::new(source, &endpoints, context.connect_options(&endpoints)?)
             .cutover(self.cutover)
