@@ -274,6 +274,13 @@ mod slow {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn purging_everything_fails_while_a_member_is_down() {
+        let Some(mut site) = Site::start(ClusterSpec::new(3)).await else { return };
+        assert!(site.cluster.terminate(2).await.success());
+        site.fails("trash purge --all --yes", "keep their trash");
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn keyspaces_that_had_the_same_name_stay_apart() {
         let Some(site) = Site::start(ClusterSpec::new(1)).await else { return };
         for value in ["first", "second", "third"] {

@@ -21,7 +21,7 @@ pub struct Counts {
     pub lease_ended: u64,
     /// Skipped, because they had a lease at the point or have one now. Does not include `lease_ended`.
     pub leased: u64,
-    /// Left out by [`Revert::exclude`](super::Revert::exclude).
+    /// Left out by [`Revert::exclude`](super::Revert::exclude), with the Kubernetes objects that depend on those.
     pub excluded: u64,
     /// Kubernetes objects that would do harm, with what they own and what needs them. The plan's warnings name them.
     pub withheld: u64,

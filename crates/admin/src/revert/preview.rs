@@ -150,6 +150,7 @@ impl Revert {
 impl Plan {
     fn select(&mut self, selection: Selection) -> Result<(), Error> {
         self.counts.skipped = selection.skipped;
+        self.counts.excluded = selection.excluded;
         self.counts.withheld = selection.withheld;
         self.warnings.extend(selection.warnings);
         self.prefixes = selection.prefixes;

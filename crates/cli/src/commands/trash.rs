@@ -44,7 +44,7 @@ pub enum TrashCommand {
         #[arg(value_name = "ID", required_unless_present = "all", conflicts_with = "all")]
         ids: Vec<String>,
 
-        /// Erase all deleted keyspaces, and the entries of all members that respond
+        /// Erase all deleted keyspaces, and the entries of all members
         #[arg(long)]
         all: bool,
 
@@ -139,6 +139,7 @@ async fn restore(context: &Context, id: &str, new: &CreateArgs, output: Output) 
 async fn purge(context: &Context, ids: Option<Vec<String>>, yes: bool, output: Output) -> Result<(), CliError> {
     let client = context.for_outages().client().await?;
     let trash = client.trash_list().await.map_err(failure)?;
+    let misses_members = ids.is_none() && !trash.unreachable_members.is_empty();
     warn_of_unreachable(&trash);
     let deleted = trash.deleted_keyspaces.iter().map(|keyspace| (&keyspace.id, deleted_summary(keyspace)));
     let listed: Vec<_> = deleted.chain(trash.entries.iter().map(|entry| (&entry.id, summary(entry)))).collect();
@@ -155,13 +156,19 @@ async fn purge(context: &Context, ids: Option<Vec<String>>, yes: bool, output: O
     let TrashPurgeResponse { purged, purged_keyspaces, .. } = response;
     if output == Output::Json {
         let keyspaces: Value = purged_keyspaces.iter().map(deleted_to_json).collect();
-        print_line(json!({ "purged": purged.iter().map(to_json).collect::<Value>(), "purged_keyspaces": keyspaces }))
-    } else if ids.is_empty() {
-        print_line("The trash is empty")
+        print_line(json!({ "purged": purged.iter().map(to_json).collect::<Value>(), "purged_keyspaces": keyspaces }))?;
+    } else if ids.is_empty() && !misses_members {
+        print_line("The trash is empty")?;
     } else {
         let mut summaries = purged_keyspaces.iter().map(deleted_summary).chain(purged.iter().map(summary));
-        summaries.try_for_each(|summary| print_line(format_args!("Purged {summary}")))
+        summaries.try_for_each(|summary| print_line(format_args!("Purged {summary}")))?;
     }
+    if misses_members {
+        return Err(CliError::failed(
+            "the members that do not respond keep their trash; purge again when they are back",
+        ));
+    }
+    Ok(())
 }
 
 fn warn_of_unreachable(trash: &TrashListResponse) {

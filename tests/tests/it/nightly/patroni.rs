@@ -204,7 +204,7 @@ async fn two_nodes_with_postgresql_elect_keep_and_change_their_leader() {
     let Some(quorate) = Quorate::find().filter(|_| cluster.is_quorate()) else { return };
     let cli = Cli { quorate, endpoint: cluster.endpoint(0) };
     cli.run("del /service/note");
-    cli.run(&format!("revert /service/ --yes --to-revision {written}"));
+    cli.partly_fails(&format!("revert /service/ --yes --to-revision {written}"), "the revert is incomplete");
     assert_eq!(cli.run("get /service/note --print-value-only"), "kept\n");
     assert_eq!(patroni_leader(&cluster).await.as_deref(), Some("two"));
     assert_stays_primary(&two).await;

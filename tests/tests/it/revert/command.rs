@@ -1,6 +1,7 @@
 //! The command's preview, its limits and its mistakes.
 
-use std::process::{Command, Output};
+use std::io::Read as _;
+use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
 use quorate_admin::revert::{Error, Point, Revert};
@@ -171,7 +172,7 @@ async fn a_lock_keeps_its_holder() {
     }
     let values = || cli.run("get app/ --prefix --print-value-only");
 
-    let said = cli.run(&format!("revert app/ --to-revision {revision} --yes"));
+    let said = cli.partly_fails(&format!("revert app/ --to-revision {revision} --yes"), "left out 4 keys with a lease");
     let skipped = "skip   app/leader\n  skip   app/lock\n  skip   app/promoted\n  skip   app/released\nSkipping 4 keys";
     assert!(said.contains(skipped) && said.contains("add --include-leased"), "{said}");
     assert_eq!(values(), "new\nnew\ngood\nnew\n");
@@ -179,6 +180,37 @@ async fn a_lock_keeps_its_holder() {
     assert_eq!(values(), "old\ngood\npermanent\nold\n");
     let undone = run_undo(&cli, cli.quorate.command(), &said);
     assert_eq!(values(), "new\nnew\ngood\nnew\n", "{undone:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_revert_that_can_write_nothing_fails_unless_the_skipped_key_is_excluded() {
+    let Some((_cluster, cli, db)) = start(ClusterSpec::new(1)).await else { return };
+    let lease = db.lease_grant(9000).await.unwrap().id;
+    db.put_with("k/session", "v", PutOptions::new().lease(lease)).await.unwrap();
+    cli.run("del k/session");
+    let revert = "revert k/ --to-revision 2 --yes";
+    assert!(cli.partly_fails(&format!("{revert} -w json"), "1 key with a lease").contains(r#""leased":1"#));
+    db.lease_revoke(lease).await.unwrap();
+    cli.partly_fails(revert, "1 key whose lease has ended");
+    cli.run(&format!("{revert} --exclude k/session"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_revert_fails_after_leaving_alone_a_key_that_changed_meanwhile() {
+    let Some((_cluster, cli, db)) = start(ClusterSpec::new(1)).await else { return };
+    // The preview prints more than a pipe holds, so the command waits there until its output is read.
+    let revision = db.put("k/a", "good").await.unwrap().revision;
+    db.put("k/a", "x".repeat(1_000_000)).await.unwrap();
+    let mut command = cli.quorate.command();
+    command.args(["--command-timeout=60s", "--dial-timeout=60s", "--endpoints", &cli.endpoint]);
+    command.args(["revert", "k/", "--yes", "--show-values", &format!("--to-revision={revision}")]);
+    let mut revert = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    revert.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+    db.put("k/a", "newer").await.unwrap();
+    let output = revert.wait_with_output().unwrap();
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && error.contains("1 key that changed after the preview"), "{error}");
+    assert_eq!(cli.run("get k/a"), "k/a\nnewer\n");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -55,6 +55,21 @@ async fn a_namespace_returns_without_a_point_and_with_its_node_port_reserved() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_withheld_object_fails_the_revert_but_an_event_or_an_excluded_object_does_not() {
+    let Some((_cluster, cli, db)) = start(ClusterSpec::new(1)).await else { return };
+    let service = json!({ "spec": { "ports": [{ "nodePort": 30000 }] } });
+    put(&db, "namespaces/shop", json!({})).await;
+    put(&db, "services/specs/shop/web", service.clone()).await;
+    cli.run("put /registry/events/shop/started {} --ttl 1h");
+    cli.run("del /registry/ --prefix");
+    put(&db, "services/specs/other/rival", service).await;
+    let revert = "revert --kubernetes-namespace shop --to-revision 4 --yes";
+    cli.partly_fails(revert, "left out 1 key that would do harm");
+    assert!(get(&db, "namespaces/shop").await.is_some());
+    cli.run(&format!("{revert} --exclude /registry/services/specs/shop/web"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_interrupted_revert_is_finished_without_pauses_once_the_controllers_have_stopped() {
     // A pause of a second precedes each link, so the revert outlasts any wait.
     const LINKS: usize = 200;

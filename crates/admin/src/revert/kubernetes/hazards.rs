@@ -10,6 +10,9 @@ use super::layout::{DEFINITIONS, NAMESPACES, ObjectId, SERVICES};
 use super::object::{Address, Objects, stateful_set_of};
 use super::present::Present;
 
+/// The reason for an object that the caller has left out.
+pub const EXCLUDED: &str = "it is excluded";
+
 /// Objects by the reason for withholding them, which completes "because".
 #[derive(Default)]
 pub struct Hazards(BTreeMap<String, Vec<ObjectId>>);
@@ -79,13 +82,17 @@ impl Hazards {
         Ok(())
     }
 
-    /// Removes the objects from `missing`. Returns a warning for each reason, which names every `key` that it removed.
-    pub fn withhold(self, missing: &mut Objects, key: impl Fn(&ObjectId) -> String) -> Vec<String> {
+    /// Removes the objects from `missing`. Returns a warning for each reason, which names every `key` that it removed,
+    /// and how many of them are [excluded](EXCLUDED) or depend on those.
+    pub fn withhold(mut self, missing: &mut Objects, key: impl Fn(&ObjectId) -> String) -> (Vec<String>, usize) {
         let list = |ids: &[ObjectId]| ids.iter().map(&key).collect::<Vec<_>>().join(", ");
         let known: BTreeSet<_> = missing.keys().cloned().collect();
         let mut uids = HashSet::new();
         let mut warnings = Vec::new();
-        for (reason, mut ids) in self.0 {
+        let mut excluded = 0;
+        // These come first, so that excluding a harmful object accounts for all that goes with it.
+        let exclusions = self.0.remove_entry(EXCLUDED);
+        for (reason, mut ids) in exclusions.into_iter().chain(self.0) {
             ids.retain(|id| known.contains(id));
             if ids.is_empty() {
                 continue;
@@ -96,8 +103,11 @@ impl Hazards {
                 warning = format!("{warning}. Also skipping what it owns and what needs it: {}", list(&dependants));
             }
             warnings.push(warning);
+            if reason == EXCLUDED {
+                excluded = known.len() - missing.len();
+            }
         }
-        warnings
+        (warnings, excluded)
     }
 }
 

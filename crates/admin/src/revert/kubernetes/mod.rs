@@ -62,6 +62,8 @@ pub(super) struct Selection {
     pub skipped: u64,
     /// The number of those that are not restored because they would do harm.
     pub withheld: u64,
+    /// The number of those that the caller has left out, with what they own and what needs them.
+    pub excluded: u64,
     pub warnings: Vec<String>,
     pub creates_namespace: bool,
     pub namespace_uid: Option<String>,
@@ -186,7 +188,7 @@ impl<P: Present> Namespace<P> {
         if is_excluded && id.resource == NAMESPACES {
             return Err(Error::Kubernetes("the namespace itself cannot be excluded".into()));
         } else if is_excluded {
-            self.hazards.add("it is excluded", &id);
+            self.hazards.add(hazards::EXCLUDED, &id);
         } else if !keeps_progress && id.resource == JOBS {
             self.hazards.add("it may have finished after that point, and would then run again", &id);
         } else if !keeps_progress {
@@ -208,7 +210,8 @@ impl<P: Present> Namespace<P> {
 
         hazards.find(&missing, &replaced, &present).await?;
         let candidates = missing.len();
-        warnings.extend(hazards.withhold(&mut missing, key));
+        let (reasons, excluded) = hazards.withhold(&mut missing, key);
+        warnings.extend(reasons);
         let owners = owners::find(&missing, &name, &present).await?;
         warnings.extend(warnings::check(&missing, &owners, &present).await?);
         warnings.extend(jobs::warn_of_stale_schedules(&stale_schedules, &missing));
@@ -237,7 +240,8 @@ impl<P: Present> Namespace<P> {
             indivisible: indivisible.iter().map(|stage| first_stage + stage).collect(),
             reservations,
             skipped,
-            withheld: (candidates - missing.len()) as u64,
+            excluded: excluded as u64,
+            withheld: (candidates - excluded - missing.len()) as u64,
             // Warnings quote stored names, which must not control a terminal.
             warnings: warnings.iter().map(|warning| warning.replace(char::is_control, "\u{fffd}")).collect(),
             creates_namespace,

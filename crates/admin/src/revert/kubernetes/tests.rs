@@ -386,7 +386,7 @@ fn a_stateful_set_never_precedes_its_claims() {
     assert_eq!(stages(&select(&then, &now).unwrap()), "cache");
     assert_warns(&then, &now, &["my-db, because its claim data-my-db-0 was created anew", "left alone"]);
     let (selection, _) = select_excluding(&then, &Store::default(), claim).unwrap();
-    assert_eq!((&*stages(&selection), selection.withheld), ("shop | cache", 2));
+    assert_eq!((&*stages(&selection), selection.excluded, selection.withheld), ("shop | cache", 2, 0));
 }
 
 #[test]

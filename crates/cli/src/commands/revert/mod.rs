@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use clap::{ArgGroup, Args};
-use quorate_admin::revert::{Error, Outcome, Point, Revert};
+use quorate_admin::revert::{Counts, Error, Outcome, Point, Revert};
 
 use crate::context::Context;
 use crate::error::{CliError, describe};
@@ -26,7 +26,8 @@ use report::Preview;
     group = ArgGroup::new("point"),
     after_help = "Reads the history, or the continuous backup once that is compacted. Keys with a lease are skipped. If a \
                   key changes after the preview, a revert in one transaction writes nothing; a larger one, or one with \
-                  --yes, skips that key.\n\nExamples:\n  quorate revert config/ --to-time '10m ago'\n  quorate revert \
+                  --yes, skips that key. After skipping a key that --exclude does not name, it exits with \
+                  1.\n\nExamples:\n  quorate revert config/ --to-time '10m ago'\n  quorate revert \
                   --exact config/mode --to-revision 1000\n  quorate revert users/ orders/ --to-revision 1000 \
                   --only-missing\n  quorate revert --kubernetes-namespace shop"
 )]
@@ -109,7 +110,10 @@ impl RevertArgs {
         if !will_write {
             let obstacle = check.err().map(|error| explain(&error));
             obstacle.iter().for_each(|obstacle| eprintln!("Warning: this revert would fail: {obstacle}"));
-            return if is_json { preview.print_json(obstacle) } else { Ok(()) };
+            if is_json {
+                preview.print_json(obstacle)?;
+            }
+            return if self.dry_run { Ok(()) } else { check_complete(plan.counts) };
         }
         check.map_err(unwritten)?;
         if will_ask {
@@ -132,7 +136,7 @@ impl RevertArgs {
         } else {
             report::outcome(&plan, &outcome)?;
         }
-        let Some(key) = outcome.too_large.first() else { return Ok(()) };
+        let Some(key) = outcome.too_large.first() else { return check_complete(outcome.counts) };
         Err(CliError::failed(format!(
             "{} could not be written within the members' --max-request-bytes, such as {}; raise it and revert again",
             report::keys(outcome.counts.too_large),
@@ -169,6 +173,25 @@ impl RevertArgs {
         }
         Ok(revert)
     }
+}
+
+/// Fails if keys still differ from the point, apart from the excluded ones and those that Kubernetes creates again.
+fn check_complete(counts: Counts) -> Result<(), CliError> {
+    let reasons = [
+        (counts.leased, "with a lease"),
+        (counts.lease_ended, "whose lease has ended"),
+        (counts.left_alone, "that changed after the preview"),
+        (counts.withheld, "that would do harm"),
+    ];
+    let left_out = reasons.iter().filter(|(count, _)| *count > 0);
+    let left_out: Vec<_> = left_out.map(|(count, reason)| format!("{} {reason}", report::keys(*count))).collect();
+    if left_out.is_empty() {
+        return Ok(());
+    }
+    Err(CliError::failed(format!(
+        "the revert is incomplete: it left out {}. If that is intended, name such keys with --exclude",
+        left_out.join(", and ")
+    )))
 }
 
 /// A revert that stops halfway names the revision to continue with, because "10m ago" will then be another one.
