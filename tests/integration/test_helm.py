@@ -183,7 +183,6 @@ def test_restore_fills_the_claim_of_the_first_member() -> None:
     pod = resources["Job/quorate-restore"]["spec"]["template"]
     expected = ["--to-revision=3666336011800", "--skip-keyspace=eu", "--storage-engine=sled"]
     assert pod["spec"]["containers"][0]["args"][-3:] == expected
-    assert pod["spec"]["containers"][0]["env"] == [{"name": "QUORATE_REQUIRE_ALL_KEYSPACES", "value": "true"}]
     claim = resources[f"PersistentVolumeClaim/{mounted(pod, '/var/lib/quorate')['persistentVolumeClaim']['claimName']}"]
     assert claim["metadata"]["name"] == "data-quorate-0"
     assert claim["spec"] == resources["StatefulSet/quorate"]["spec"]["volumeClaimTemplates"][0]["spec"]

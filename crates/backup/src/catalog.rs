@@ -6,7 +6,9 @@
 
 use crate::Location;
 use crate::error::Result;
-use crate::format::{Base, Fork, Head, Home, Member, Name, Origin, Pack, Retired, Segment, TimelineId, unseal};
+use crate::format::{
+    Base, CopyFork, Fork, Founder, Head, Home, Member, Name, Origin, Pack, Retired, Segment, TimelineId, unseal,
+};
 use crate::{released, times};
 use quorate_core::Revision;
 use std::cmp::Reverse;
@@ -35,7 +37,9 @@ pub(crate) struct Catalog {
     /// Loaded like `members`, as are the next fields. `None` if an earlier version began the timeline.
     pub origin: Option<Origin>,
     /// The members that the origin names.
-    pub founders: Vec<String>,
+    pub founders: Vec<Founder>,
+    /// Empty if version 0.4.0 or earlier began the timeline, or its cluster was never restored.
+    pub copies: BTreeSet<CopyFork>,
     /// Inherited like `members`, because replicas remember only their latest forks.
     pub forks: BTreeSet<u64>,
     pub is_retired: bool,
@@ -89,6 +93,18 @@ pub(crate) async fn members(location: &Location, timeline: TimelineId) -> Result
 
 pub(crate) async fn origin(location: &Location, timeline: TimelineId) -> Result<Option<Origin>> {
     Ok(list(location, timeline, None).await?.pop().map(|(origin, _)| origin))
+}
+
+/// There are no founders if their record is corrupt, which must not prevent a restore.
+pub(crate) async fn origin_with_founders(
+    location: &Location,
+    timeline: TimelineId,
+) -> Result<Option<(Origin, Vec<Founder>)>> {
+    let Some((origin, bytes)) = list::<Origin>(location, timeline, None).await?.pop() else { return Ok(None) };
+    let name = origin.path(timeline);
+    let object = location.get_start(&name, bytes).await?.unwrap_or_default();
+    let frames = unseal(&name, None, &object).unwrap_or_default();
+    Ok(Some((origin, frames.iter().filter_map(|frame| Founder::parse(&String::from_utf8_lossy(frame))).collect())))
 }
 
 /// The [branch](Origin::branch) of a timeline whose origin may be unknown.
@@ -152,6 +168,7 @@ impl Catalog {
             members: BTreeSet::new(),
             origin: None,
             founders: Vec::new(),
+            copies: BTreeSet::new(),
             forks: BTreeSet::new(),
             is_retired: false,
         }
@@ -178,12 +195,9 @@ impl Catalog {
         let mut catalog = Self::load(location, timeline).await?;
         catalog.members = members(location, timeline).await?;
         catalog.is_retired = is_retired(location, timeline, catalog.heads.last().copied()).await?;
-        if let Some((origin, bytes)) = list::<Origin>(location, timeline, None).await?.pop() {
-            let name = origin.path(timeline);
-            let object = location.get_start(&name, bytes).await?.unwrap_or_default();
-            // The names are only shown to people, so damage to them must not prevent a restore.
-            let frames = unseal(&name, None, &object).unwrap_or_default();
-            catalog.founders = frames.iter().map(|frame| String::from_utf8_lossy(frame).into_owned()).collect();
+        if let Some((origin, founders)) = origin_with_founders(location, timeline).await? {
+            catalog.founders = founders;
+            catalog.copies = list(location, timeline, None).await?.into_iter().map(|(copy, _)| copy).collect();
             catalog.forks = list(location, timeline, None).await?.into_iter().map(|(Fork(id), _)| id).collect();
             catalog.origin = Some(origin);
         }

@@ -47,6 +47,15 @@ pub enum BackupError {
         /// The cause.
         error: Box<BackupError>,
     },
+    /// A restore would leave out named keyspaces that were not [skipped](crate::Plan::skip_keyspace).
+    #[error("{reasons}. Nothing was restored; to restore the rest, add --skip-keyspace {skip}")]
+    #[non_exhaustive]
+    Incomplete {
+        /// Why each is missing.
+        reasons: String,
+        /// The argument that skips them.
+        skip: String,
+    },
     /// Encryption failed.
     #[error(transparent)]
     Encryption(#[from] CryptoError),

@@ -4,6 +4,7 @@
 
 use std::error::Error as StdError;
 
+use quorate_proto::state::REPLACES_LOST_CLUSTER;
 use tonic::{Code, ConnectError, Status};
 
 use crate::connector::SPEAKS_TLS;
@@ -261,6 +262,7 @@ pub(crate) fn classify(status: &Status) -> Verdict {
     match status.code() {
         // The server checks these before it processes the request.
         Code::Unavailable if status.message() == text::NO_LEADER => Verdict::NotProcessed,
+        Code::Unavailable if status.message().starts_with(REPLACES_LOST_CLUSTER) => Verdict::NotProcessed,
         Code::FailedPrecondition if status.message() == text::LEARNER => Verdict::NotProcessed,
         // etcd sends some rejections with code `Unknown`. They have its prefix, but so do its timeouts, which are not
         // rejections.

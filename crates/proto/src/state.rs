@@ -2,6 +2,9 @@
 
 use crate::quorate_v1::{KeyspaceStatus, ReplicaStatus, TimelineSide};
 
+/// How the error begins with which a member refuses clients because its cluster has started empty in place of another.
+pub const REPLACES_LOST_CLUSTER: &str = "quorate: this cluster is empty, and its backup holds an earlier one";
+
 macro_rules! spelled {
     ($(#[$doc:meta])* $name:ident { $($variant:ident = $text:literal,)* }) => {
         $(#[$doc])*

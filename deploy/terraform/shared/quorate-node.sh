@@ -284,7 +284,7 @@ recover() {
     # shellcheck source=/dev/null
     source /etc/quorate.env
     set +a
-    QUORATE_REQUIRE_ALL_KEYSPACES=true start_from quorate backup restore "$archive" "$@"
+    start_from quorate backup restore "$archive" "$@"
 }
 
 clean_up() {

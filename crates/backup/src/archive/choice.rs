@@ -5,7 +5,7 @@
 use super::summary::{Timeline, Window};
 use super::target::Target;
 use crate::catalog::{Catalog, Span, branch};
-use crate::format::Cause;
+use crate::format::{Cause, CopyFork};
 use quorate_core::Revision;
 
 pub(super) const ONLY_RETIRED: &str =
@@ -45,7 +45,9 @@ pub(super) fn choose(catalogs: &[Catalog], target: Target) -> Result<(&Catalog, 
             catalogs.iter().any(|catalog| !is_eligible(catalogs, catalog) && span_with(catalog, target).is_some());
         return Err(if is_set_aside { ONLY_RETIRED } else { "is outside the restorable window" });
     };
-    if eligible().any(|other| other.home != catalog.home && is_rival(catalogs, (catalog, &span), other, target)) {
+    let has_rival =
+        eligible().any(|other| other.home != catalog.home && is_rival(catalogs, (catalog, &span), other, target));
+    if has_rival || may_be_drill(catalogs, catalog) {
         return Err("could be in more than one timeline; choose one with --timeline");
     }
     let ends_at_gap = span.end_index < catalog.end_index();
@@ -53,6 +55,30 @@ pub(super) fn choose(catalogs: &[Catalog], target: Target) -> Result<(&Catalog, 
         return Err("cannot be restored; choose an earlier point with --to-time or --to-revision");
     }
     Ok((catalog, span))
+}
+
+/// Whether a timeline's cluster was restored as a copy, while the archive has another that could be the original. A
+/// drill and a real restore on new hosts look alike, so only the operator knows which of the two is production.
+pub(super) fn may_be_drill(catalogs: &[Catalog], catalog: &Catalog) -> bool {
+    let is_other = |other: &&Catalog| other.home != catalog.home && !other.is_of_same_cluster(catalog);
+    let mut others = catalogs.iter().filter(is_other).filter(|other| is_eligible(catalogs, other));
+    others.any(|other| with_predecessors(catalogs, catalog).any(|own| is_copy_beside(catalogs, own, other)))
+}
+
+/// Whether `own` went through a restore as a copy that `other` did not.
+fn is_copy_beside(catalogs: &[Catalog], own: &Catalog, other: &Catalog) -> bool {
+    if !own.copies.is_empty() {
+        let is_shared = |copy: &CopyFork| other.copies.contains(copy) || other.forks.contains(&copy.0);
+        return own.copies.iter().any(|copy| *copy != CopyFork::NONE && !is_shared(copy));
+    }
+    // Version 0.4.0 did not record it, so the addresses decide, as they did at the restore.
+    let Some(origin) = own.origin.filter(|origin| origin.cause == Cause::Restored) else { return false };
+    let is_descendant = other.forks.contains(&origin.fork);
+    let mut earlier_founders = catalogs
+        .iter()
+        .filter(|earlier| earlier.home == other.home || earlier.is_of_same_cluster(other))
+        .flat_map(|earlier| &earlier.founders);
+    !is_descendant && !earlier_founders.any(|earlier| own.founders.iter().any(|own| own.shares_url_with(earlier)))
 }
 
 fn span_with(catalog: &Catalog, target: Target) -> Option<Span> {
@@ -118,7 +144,7 @@ mod tests {
     use super::*;
     use crate::archive::summary::system_time;
     use crate::catalog::tests::catalog;
-    use crate::format::{Home, Origin, TimelineId};
+    use crate::format::{Founder, Home, Origin, TimelineId};
     use quorate_core::ClusterId;
 
     #[test]
@@ -172,6 +198,7 @@ mod tests {
             home: Home::Own(TimelineId::new(ClusterId::new(1), 2, None)),
             members: [if matches!(cause, Cause::Created | Cause::Restored | Cause::Copied) { 8 } else { 7 }].into(),
             origin: Some(origin),
+            copies: [CopyFork::NONE].into(),
             ..catalog(objects)
         };
         [first, second]
@@ -215,6 +242,36 @@ mod tests {
         assert_eq!(end(&catalogs, Target::Latest), Ok(5));
         assert_eq!(end(&catalogs, Target::Time(system_time(8))), Err(ONLY_RETIRED));
         assert_eq!(end(&catalogs[1..], Target::Latest), Ok(9));
+    }
+
+    #[test]
+    fn a_cluster_that_was_restored_as_a_copy_does_not_take_over_until_the_original_is_retired() {
+        let mut catalogs = pair(Cause::Restored, 0, "b6 !5-9");
+        catalogs[1].copies = [CopyFork(3)].into();
+        for target in [Target::Latest, Target::Time(system_time(8)), Target::Revision(Revision::new(8))] {
+            assert!(choose(&catalogs, target).is_err(), "{target}");
+        }
+        assert!(choose(&catalogs, Target::Time(system_time(3))).is_ok(), "only the original existed");
+        catalogs[0].is_retired = true;
+        assert!(choose(&catalogs, Target::Latest).is_ok());
+    }
+
+    #[test]
+    fn a_replacement_takes_over_from_the_copy_that_it_was_restored_from() {
+        let mut catalogs = pair(Cause::Restored, 0, "b6 !5-9");
+        catalogs.iter_mut().for_each(|catalog| catalog.copies = [CopyFork(3)].into());
+        assert!(choose(&catalogs, Target::Latest).is_ok());
+    }
+
+    #[test]
+    fn a_restore_by_an_earlier_version_takes_over_only_at_the_same_address() {
+        for (founder, is_chosen) in [("b (http://a:2380)", true), ("a (http://spare:2380)", false)] {
+            let mut catalogs = pair(Cause::Restored, 0, "b6 !5-9");
+            catalogs[0].founders.extend(Founder::parse("a (http://a:2380)"));
+            catalogs[1].founders.extend(Founder::parse(founder));
+            catalogs[1].copies.clear();
+            assert_eq!(choose(&catalogs, Target::Latest).is_ok(), is_chosen, "{founder}");
+        }
     }
 
     #[test]

@@ -16,6 +16,9 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
+/// In place of a name, stands for the keyspaces that the archive lacks.
+const ALL_MISSING: &str = "*";
+
 /// The result of [`Plan::restore_cluster`].
 #[derive(Clone, Debug)]
 #[non_exhaustive]
@@ -50,17 +53,20 @@ pub enum KeyspaceOutcome {
     },
     /// It did not exist at the target, for this reason.
     Absent(String),
-    /// It existed but is not in the new cluster, for this reason.
+    /// It existed but was [skipped](Plan::skip_keyspace), for this reason.
     LeftOut(String),
 }
 
 impl Plan {
-    /// Leaves a named keyspace out of the restore, such as one whose backup is damaged.
+    /// Leaves a named keyspace out of the restore, which otherwise fails if that keyspace's backup is missing or damaged.
+    /// `*` stands for all that the archive lacks, including those whose names were lost with its catalog.
     ///
     /// # Errors
     /// [`BackupError::Target`] if the timeline has no such keyspace.
     pub fn skip_keyspace(&mut self, name: &str) -> Result<()> {
-        if !self.keyspaces.iter().flat_map(|it| it.known.values()).any(|known| known.listed.name == name) {
+        let is_known = self.keyspaces.iter().flat_map(|it| it.known.values()).any(|known| known.listed.name == name);
+        // Without a catalog, only the base has the names.
+        if name != ALL_MISSING && !is_known && self.has_catalog_at(self.replayer.target()) {
             let timeline = self.timeline();
             let message = format!("timeline {timeline} has no named keyspace {name:?}; see `quorate backup list`");
             return Err(BackupError::Target(message));
@@ -78,7 +84,7 @@ impl Plan {
     /// revision of the default keyspace, they return to the last moment at which it had that revision.
     ///
     /// # Errors
-    /// As [`Plan::restore`]. [`BackupError::Keyspace`] names a keyspace whose backup cannot be read.
+    /// As [`Plan::restore`].
     pub async fn restore_cluster(
         &self,
         config: &Config,
@@ -87,6 +93,11 @@ impl Plan {
         env: &Arc<dyn Env>,
         mut progress: impl FnMut(u64, u64) + Send,
     ) -> Result<RestoredCluster> {
+        // This refuses before the replay, which may take long. Only that tells the time of a revision.
+        let planned = match self.replayer.target() {
+            target @ (Target::Latest | Target::Time(_)) => Some(self.plan_keyspaces(target, keyring).await?),
+            Target::Revision(_) => None,
+        };
         let mut done = self.replayer.bytes();
         let mut names_in_base = Vec::new();
         let begin = |header: &[u8]| {
@@ -102,23 +113,28 @@ impl Plan {
         let replayed_revision = default.revision();
         let purpose = default.set_purpose(self.declared)?;
         let mut cluster = ClusterReplay::new(default, revision_bump)?;
-        let (replays, mut keyspaces) = self.plan_keyspaces(target, keyring).await?;
+        let (replays, mut keyspaces) = match planned {
+            Some(planned) => planned,
+            None => self.plan_keyspaces(target, keyring).await?,
+        };
+        // Format 1 has no catalog, so the base is the only sign that there were named keyspaces.
+        if !self.has_catalog_at(target) {
+            for name in names_in_base {
+                let is_replayed = replays.iter().any(|replay| replay.name == name);
+                if !is_replayed && matches!(keyspaces.get(&name), None | Some(KeyspaceOutcome::Absent(_))) {
+                    let reason = "the archive has only the default keyspace at this point; restore it from a backup \
+                                  of its own with `quorate keyspace restore`";
+                    keyspaces.insert(name, KeyspaceOutcome::LeftOut(reason.into()));
+                }
+            }
+            self.check_skipped(&keyspaces)?;
+        }
         let total = done + replays.iter().map(|replay| replay.replayer.bytes()).sum::<u64>();
         for replay in replays {
             let outcome =
                 replay.run(&mut cluster, &mut damaged_bases, keyring, &mut |bytes| progress(done + bytes, total)).await;
             keyspaces.insert(replay.name.clone(), outcome.map_err(|error| error.in_keyspace(&replay.name))?);
             done += replay.replayer.bytes();
-        }
-        // Format 1 has no catalog, so the base is the only sign that there were named keyspaces.
-        if self.keyspaces.as_ref().is_none_or(|keyspaces| keyspaces.version_at(target).is_none()) {
-            for name in names_in_base {
-                if matches!(keyspaces.get(&name), None | Some(KeyspaceOutcome::Absent(_))) {
-                    let reason = "the archive has only the default keyspace at this point; restore it from a backup \
-                                  of its own with `quorate keyspace restore`";
-                    keyspaces.insert(name, KeyspaceOutcome::LeftOut(reason.into()));
-                }
-            }
         }
         let problems = self.keyspaces.iter().flat_map(|keyspaces| keyspaces.problems.clone()).collect();
         Ok(RestoredCluster {
@@ -131,7 +147,34 @@ impl Plan {
         })
     }
 
-    /// Returns the keyspaces to replay, and the outcome for the others.
+    fn has_catalog_at(&self, target: Target) -> bool {
+        self.keyspaces.as_ref().is_some_and(|keyspaces| keyspaces.version_at(target).is_some())
+    }
+
+    /// Fails unless the caller has agreed to do without every keyspace that is left out.
+    fn check_skipped(&self, outcomes: &BTreeMap<String, KeyspaceOutcome>) -> Result<()> {
+        if self.skipped.iter().any(|name| name == ALL_MISSING) {
+            return Ok(());
+        }
+        if let Some(problem) = self.keyspaces.as_ref().and_then(|keyspaces| keyspaces.catalog_problem.as_ref()) {
+            let reasons = format!("keyspaces may be missing: {problem}");
+            return Err(BackupError::Incomplete { reasons, skip: format!("'{ALL_MISSING}'") });
+        }
+        let mut names = Vec::new();
+        let mut reasons = Vec::new();
+        for (name, outcome) in outcomes.iter().filter(|(name, _)| !self.skipped.contains(name)) {
+            if let KeyspaceOutcome::LeftOut(reason) = outcome {
+                names.push(name.as_str());
+                reasons.push(format!("keyspace {name} would be dropped: {reason}"));
+            }
+        }
+        if names.is_empty() {
+            return Ok(());
+        }
+        Err(BackupError::Incomplete { reasons: reasons.join("; "), skip: names.join(",") })
+    }
+
+    /// Returns the keyspaces to replay, and the outcome for the others. Fails if one is missing and not skipped.
     async fn plan_keyspaces(
         &self,
         target: Target,
@@ -171,6 +214,7 @@ impl Plan {
             };
             outcomes.insert(name, outcome);
         }
+        self.check_skipped(&outcomes)?;
         Ok((replays, outcomes))
     }
 }

@@ -26,6 +26,8 @@ pub(super) struct Keyspaces {
     pub known: BTreeMap<GroupId, Known>,
     /// Damage that cannot be attributed to one keyspace.
     pub problems: Vec<String>,
+    /// The first of those that concerns the catalog, and so may hide whole keyspaces.
+    pub catalog_problem: Option<String>,
 }
 
 /// A keyspace that exists, or has existed.
@@ -49,6 +51,7 @@ impl Keyspaces {
         let (tracks, mut problems) = shared::load_tracks(location, timeline).await?;
         // After the tracks, because a keyspace is listed before it has data.
         let (versions, version_bytes) = shared::catalog_versions(location, timeline).await?;
+        let first_of_catalog = problems.len();
         problems.extend(versions.problems);
         if had_catalog && version_bytes.is_empty() {
             let directory = CatalogVersion::directory(timeline);
@@ -60,7 +63,8 @@ impl Keyspaces {
             format!("{directory}: the version that lists the keyspace with ID {} is missing", keyspace.get())
         }));
         let end_time_ms = end_time_ms(default, &known);
-        Ok(Self { timeline, end_time_ms, versions: versions.found, version_bytes, known, problems })
+        let catalog_problem = problems.get(first_of_catalog).cloned();
+        Ok(Self { timeline, end_time_ms, versions: versions.found, version_bytes, known, problems, catalog_problem })
     }
 
     /// The end of `span`, if the latest write is wanted and other keyspaces were archived for clearly longer.
@@ -235,6 +239,7 @@ mod tests {
             version_bytes: BTreeMap::new(),
             known,
             problems: Vec::new(),
+            catalog_problem: None,
         };
         let dir = tempfile::tempdir().unwrap();
         let location = Location::open(&format!("file://{}", dir.path().display()).parse().unwrap()).unwrap();
@@ -310,6 +315,7 @@ mod tests {
                 version_bytes: BTreeMap::new(),
                 known,
                 problems: Vec::new(),
+                catalog_problem: None,
             };
             let Choice::Restore { ends_early, .. } = select(&keyspaces, Target::Latest)["scratch"].choice else {
                 panic!("no span")

@@ -1,6 +1,6 @@
 //! Takes one named keyspace out of a cluster's archive.
 
-use super::choice::{ONLY_RETIRED, choose, is_eligible, replaces};
+use super::choice::{ONLY_RETIRED, choose, is_eligible, may_be_drill, replaces};
 use super::keyspaces::{Keyspaces, Known};
 use super::listing::Archive;
 use super::plan::Plan;
@@ -87,7 +87,9 @@ impl Archive {
                 .retain(|candidate| !timelines.iter().any(|other| replaces(&self.catalogs, other, candidate.timeline)));
         }
         match candidates.pop() {
-            Some(Candidate { timeline, track, span, ends_early }) if candidates.is_empty() => {
+            Some(Candidate { timeline, track, span, ends_early })
+                if candidates.is_empty() && !may_be_drill(&self.catalogs, timeline) =>
+            {
                 let is_superseded =
                     target == Target::Latest && preferred.is_some_and(|it| it != timeline.home.timeline());
                 let ends_early = ends_early.or(is_superseded.then(|| Window::new(&span).end));

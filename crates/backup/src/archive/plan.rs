@@ -99,12 +99,14 @@ impl Plan {
     /// keyring, that directory is encrypted too. Calls `progress` with the completed and total bytes, and blocks on
     /// disk I/O between them. For `revision_bump`, see [`quorate_node::Restore`].
     ///
-    /// The named keyspaces are restored too. [`Plan::restore_cluster`] also tells which were left out.
+    /// The named keyspaces are restored too. [`Plan::restore_cluster`] also tells what became of each.
     ///
     /// If it fails or is canceled, it leaves files without an identity, which the caller should remove.
     ///
     /// # Errors
     /// An object is missing or corrupt, a key is missing, the configuration is invalid, or the store or disk fails.
+    /// [`BackupError::Keyspace`] names a keyspace whose backup cannot be read, and [`BackupError::Incomplete`] those that
+    /// the archive lacks. See [`Plan::skip_keyspace`].
     pub async fn restore(
         &self,
         config: &Config,

@@ -1,7 +1,7 @@
 //! What an archive can restore, as shown to users.
 
 use crate::catalog::{Catalog, Span};
-use crate::format::Cause;
+use crate::format::{Cause, CopyFork};
 use crate::restore_time;
 use quorate_core::Revision;
 use std::fmt;
@@ -33,6 +33,7 @@ pub struct Timeline {
 #[non_exhaustive]
 pub struct TimelineOrigin {
     cause: Cause,
+    is_of_copy: bool,
     /// The time on the leader's clock.
     pub time: SystemTime,
     /// The name and the peer URLs of each voter at that time. Empty if that record is corrupt.
@@ -55,6 +56,7 @@ impl fmt::Display for TimelineOrigin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let cause = match self.cause {
             Cause::Created => "with a new cluster",
+            Cause::Restored if self.is_of_copy => "with a restored cluster that may be a drill",
             Cause::Restored => "with a restored cluster",
             Cause::Copied => "with a copy of another cluster",
             Cause::Enabled => "with a cluster that already had data",
@@ -127,7 +129,8 @@ impl Timeline {
         let origin = catalog.origin.map(|origin| TimelineOrigin {
             cause: origin.cause,
             time: system_time(origin.time_ms),
-            members: catalog.founders.clone(),
+            is_of_copy: catalog.copies.iter().any(|copy| *copy != CopyFork::NONE),
+            members: catalog.founders.iter().map(ToString::to_string).collect(),
         });
         Self {
             id: catalog.home.timeline().to_string(),

@@ -7,6 +7,7 @@ mod audit;
 mod bases;
 mod clock;
 mod context;
+mod earlier_cluster;
 mod encryption;
 mod expected;
 mod keyspaces;
@@ -26,6 +27,7 @@ use crate::error::Result;
 use crate::options::BackupOptions;
 use crate::store::Location;
 use context::Context;
+use earlier_cluster::Search;
 use keyspaces::KeyspaceArchiver;
 use keyspaces::catalog::CatalogWriter;
 use log::LogWriter;
@@ -49,6 +51,8 @@ const FOLLOW_INTERVAL: Duration = Duration::from_secs(2);
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay before the task starts again after a panic.
 const RESTART_DELAY: Duration = Duration::from_secs(30);
+/// In the data directory. It has a file for each keyspace with a `file://` archive, named after the keyspace's ID.
+const MOUNTS_DIR: &str = "backup-mounts";
 
 /// The backup task of one member. Dropping it stops the task in the background.
 ///
@@ -66,6 +70,9 @@ impl Archiver {
     /// With the handle of the default keyspace, it backs up the whole cluster, except for keyspaces that are limited to
     /// some zones. With that of a [named keyspace](Node::in_keyspace), it backs up only that one.
     ///
+    /// Start it before the first read or write. If the cluster is empty and the archive holds an earlier one with its
+    /// members, the node then fails those calls until that cluster is recovered or [retired](crate::Archive::retire).
+    ///
     /// # Errors
     /// As [`BackupOptions::check`], or the node's handle lacks the root role.
     pub fn start(node: &Node, options: BackupOptions) -> Result<Self> {
@@ -75,12 +82,16 @@ impl Archiver {
     /// As [`Archiver::start`], with a store that is already open.
     #[doc(hidden)]
     pub fn start_at(node: &Node, location: Location, options: BackupOptions) -> Result<Self> {
-        let context = Arc::new(Context::new(node.archive_source()?, location, options));
+        let source = node.archive_source()?;
+        let mount_record = node.config().data_dir.join(MOUNTS_DIR).join(source.keyspace_id().get().to_string());
+        let context = Arc::new(Context::new(source, location.with_mount_record(mount_record), options));
         let reader: Arc<dyn ArchiveReader> = context.clone();
         context.source.set_reader(&reader);
         let status = context.status.clone();
         let stop = CancellationToken::new();
-        Ok(Self { task: tokio::spawn(supervise(context, stop.clone())), status, stop: stop.drop_guard() })
+        let search = Search::begin(&context);
+        let task = tokio::spawn(run_beside(search, supervise(context, stop.clone())));
+        Ok(Self { task, status, stop: stop.drop_guard() })
     }
 
     /// A handle for monitoring, which does not keep the node alive.
@@ -94,6 +105,23 @@ impl Archiver {
         if let Err(error) = self.task.await {
             tracing::error!(%error, "the backup task failed");
         }
+    }
+}
+
+/// Runs the search for as long as `archiving` runs.
+async fn run_beside(search: Option<Search>, archiving: impl Future<Output = ()>) {
+    let searching = async {
+        if let Some(search) = search
+            && let Err(panicked) = bulkhead::run_async(Box::pin(search.run())).await
+        {
+            tracing::error!(%panicked, "cannot search the backup for an earlier cluster");
+        }
+        std::future::pending().await
+    };
+    tokio::select! {
+        biased;
+        () = archiving => {}
+        () = searching => {}
     }
 }
 

@@ -4,7 +4,7 @@ use super::clock::now_ms;
 use super::context::Context;
 use crate::catalog::branch;
 use crate::error::Result;
-use crate::format::{Cause, Fork, Name, Origin, Segment, TimelineId, seal};
+use crate::format::{Cause, CopyFork, Fork, Founder, Name, Origin, Segment, TimelineId, seal};
 use bytes::Bytes;
 use quorate_core::Revision;
 use quorate_node::archive::Beginning;
@@ -41,6 +41,13 @@ pub(super) async fn record(
     for id in ancestry.forks {
         context.location.put(&Fork(id).path(timeline), Bytes::new()).await?;
     }
+    let mut copies: Vec<_> = context.source.copies()?.into_iter().map(CopyFork).collect();
+    if copies.is_empty() && cause == Cause::Restored {
+        copies.push(CopyFork::NONE);
+    }
+    for copy in copies {
+        context.location.put(&copy.path(timeline), Bytes::new()).await?;
+    }
     let mut origin = Origin {
         cause,
         time_ms: now_ms(),
@@ -63,11 +70,8 @@ pub(super) async fn record(
     }
     let members = context.node.members(false).await?.body;
     // A recovery keeps the lost members as learners, so only the voters tell two recoveries apart.
-    let founders: Vec<_> = members
-        .iter()
-        .filter(|member| !member.is_learner)
-        .map(|member| format!("{} ({})", member.name, member.peer_urls.join(" ")).trim_start().to_owned())
-        .collect();
+    let voters = members.iter().filter(|member| !member.is_learner);
+    let founders: Vec<_> = voters.map(|member| Founder::new(&member.name, &member.peer_urls).to_string()).collect();
     let name = origin.path(timeline);
     context.location.put(&name, seal(&name, None, founders)?.into()).await?;
     Ok(origin)

@@ -75,7 +75,13 @@ pub(super) async fn archived_index(context: &Context) -> Result<u64> {
 pub(super) async fn find_tail(context: &Context) -> Result<Tail> {
     context.location.create_private_directory().await?;
     let Some(mut tail) = own_timeline(context).await? else {
-        return Tail::begin(context, origin::first_cause(context)?, None).await;
+        let is_lost = context.location.was_seen_before() && timelines(&context.location).await?.is_empty();
+        let tail = Tail::begin(context, origin::first_cause(context)?, None).await?;
+        if is_lost {
+            tracing::error!("the backup's directory has lost its contents; starting a new timeline");
+            context.status.gap();
+        }
+        return Ok(tail);
     };
     let after = tail.head.map(|head| format!("{:020}", head.first));
     let mut segments = list::<Segment>(&context.location, tail.timeline, after.as_deref()).await?;

@@ -89,6 +89,8 @@ struct State {
     logged: Option<Instant>,
     /// Whether the archive has yet to be searched for other timelines. Until then, the status reports no success.
     is_searching: bool,
+    /// The timelines for which this member refuses clients.
+    lost_timelines: Vec<String>,
     requests: Arc<AtomicU64>,
     /// The named keyspaces that have a replica here, by name.
     keyspaces: BTreeMap<String, StatusReader>,
@@ -125,8 +127,11 @@ impl StatusReader {
         let requests = state.requests.load(Relaxed);
         let without_base = state.base_needed_since.map(|since| since.elapsed()).unwrap_or_default();
         let last_success = state.status.last_success.filter(|_| !state.is_searching);
+        let is_refusing = state.status.is_active && !state.lost_timelines.is_empty();
         BackupStatus {
             last_success,
+            earlier_timelines: if is_refusing { &state.lost_timelines } else { &state.status.earlier_timelines }
+                .clone(),
             restorable_since: state.restorable_since(),
             lag: Duration::from_millis(lag_ms).max(without_base),
             is_error_in_history: upload_error.is_none() && history_error.is_some(),
@@ -154,6 +159,10 @@ impl StatusReader {
         self.0.lock().is_searching = is_searching;
     }
 
+    pub(super) fn set_lost_timelines(&self, timelines: Vec<String>) {
+        self.0.lock().lost_timelines = timelines;
+    }
+
     pub(super) fn set_neighbours(&self, rivals: Vec<String>, earlier: Vec<String>) {
         let status = &mut self.0.lock().status;
         status.rival_timelines = rivals;
@@ -165,9 +174,11 @@ impl StatusReader {
         let mut state = self.0.lock();
         let status = BackupStatus { is_active: false, last_success: None, last_base: None, ..state.status.clone() };
         let keyspaces = std::mem::take(&mut state.keyspaces);
+        let lost_timelines = std::mem::take(&mut state.lost_timelines);
         *state = State {
             status,
             keyspaces,
+            lost_timelines,
             requests: state.requests.clone(),
             retention: state.retention,
             ..State::default()

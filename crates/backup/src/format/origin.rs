@@ -96,6 +96,42 @@ impl fmt::Display for Origin {
     }
 }
 
+/// A member, as a frame of an [`Origin`] describes it: `NAME (URL URL)`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Founder {
+    /// Empty if the member had not published it yet.
+    name: String,
+    peer_urls: Vec<String>,
+}
+
+impl Founder {
+    pub(crate) fn new(name: &str, peer_urls: &[String]) -> Self {
+        Self { name: name.to_owned(), peer_urls: peer_urls.to_vec() }
+    }
+
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let (name, urls) = text.strip_suffix(')')?.rsplit_once('(')?;
+        Some(Self { name: name.trim().to_owned(), peer_urls: urls.split_whitespace().map(str::to_owned).collect() })
+    }
+
+    pub(crate) fn shares_url_with(&self, other: &Self) -> bool {
+        self.peer_urls.iter().any(|url| other.peer_urls.contains(url))
+    }
+
+    /// An address alone does not identify a member, because every sole member may have the default one.
+    pub(crate) fn is_same_member(&self, other: &Self) -> bool {
+        let is_unnamed = self.name.is_empty() || other.name.is_empty();
+        self.shares_url_with(other) && (is_unnamed || self.name == other.name)
+    }
+}
+
+impl fmt::Display for Founder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let space = if self.name.is_empty() { "" } else { " " };
+        write!(f, "{}{space}({})", self.name, self.peer_urls.join(" "))
+    }
+}
+
 /// An empty object which states that the timeline's replicas went through this recovery or restore, or discarded it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Fork(pub u64);
@@ -109,6 +145,30 @@ impl Name for Fork {
 }
 
 impl fmt::Display for Fork {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
+    }
+}
+
+/// An empty object which states that the restore with this ID made the timeline's cluster a copy, whether or not the
+/// operator declared that.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct CopyFork(pub u64);
+
+impl CopyFork {
+    /// States that a restored cluster is no copy. Version 0.4.0 recorded neither.
+    pub(crate) const NONE: Self = Self(0);
+}
+
+impl Name for CopyFork {
+    const DIRECTORY: &str = "copies";
+
+    fn from_fields(text: &str) -> Option<Self> {
+        hex(text).map(Self)
+    }
+}
+
+impl fmt::Display for CopyFork {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:016x}", self.0)
     }
@@ -161,6 +221,20 @@ impl fmt::Display for Retired {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_member_is_recognized_by_its_name_and_address() {
+        let own = Founder::new("db1", &["http://a:2380".into(), "http://b:2380".into()]);
+        assert_eq!(own.to_string(), "db1 (http://a:2380 http://b:2380)");
+        for (text, is_same) in [
+            ("db1 (http://b:2380)", true),
+            ("(http://a:2380)", true),
+            ("db2 (http://a:2380)", false),
+            ("db1 (http://c:2380)", false),
+        ] {
+            assert_eq!(Founder::parse(text).unwrap().is_same_member(&own), is_same, "{text}");
+        }
+    }
 
     #[test]
     fn the_name_of_an_origin_is_stable() {

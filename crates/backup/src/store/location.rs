@@ -16,6 +16,7 @@ use object_store::{BackoffConfig, GetOptions, ObjectStore, ObjectStoreExt, Retry
 use std::io::Write;
 use std::ops::Range;
 use std::os::unix::fs::DirBuilderExt;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -115,6 +116,16 @@ impl Location {
             mount: Arc::default(),
             has_vanished: Arc::default(),
         }
+    }
+
+    /// Keeps the mount point of a local archive in `record`, so that [`Self::check_mounted`] knows it after a restart.
+    pub(crate) fn with_mount_record(self, record: PathBuf) -> Self {
+        Self { mount: Arc::new(Mount::recorded_in(record)), ..self }
+    }
+
+    /// Whether the archive is local, and existed during an earlier run of this member.
+    pub(crate) fn was_seen_before(&self) -> bool {
+        self.mount.was_seen_before()
     }
 
     /// The root of a simulated store.

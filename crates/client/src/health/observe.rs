@@ -7,7 +7,7 @@ use quorate_proto::etcdserverpb::{Member, MemberListRequest, RangeRequest, Statu
 use quorate_proto::quorate_v1::{
     ClusterHealthRequest, ClusterOverviewRequest, KeyspaceStatus, MemberHealth, MemberReportRequest,
 };
-use quorate_proto::state::{MemberError, without_alarms};
+use quorate_proto::state::{MemberError, REPLACES_LOST_CLUSTER, without_alarms};
 use tonic::Code;
 
 use super::{Liveness, MemberObservation, Observation, Report};
@@ -210,12 +210,18 @@ impl Client {
             // A learner rejects linearizable reads, but it reports a leader only while it hears from one.
             return (status.leader == 0).then(|| crate::error::text::NO_LEADER.to_owned());
         }
-        let mut outcome =
-            self.kv().range(RangeRequest { key: "health".into(), ..RangeRequest::default() }).await.map(drop);
-        if matches!(outcome, Err(Error::Rejected { code: Code::ResourceExhausted, .. })) {
-            // A rate limit says nothing about the quorum. This call needs one too, and the limits spare it.
-            outcome = self.cluster().member_list(MemberListRequest { linearizable: true }).await.map(drop);
-        }
+        // This call needs a quorum too, and works where a rate limit or a lost cluster keeps clients from reading.
+        let cluster = self.cluster();
+        let list_members = async { cluster.member_list(MemberListRequest { linearizable: true }).await.map(drop) };
+        let outcome = if status.errors.iter().any(|error| error.starts_with(REPLACES_LOST_CLUSTER)) {
+            list_members.await
+        } else {
+            match self.kv().range(RangeRequest { key: "health".into(), ..RangeRequest::default() }).await {
+                Err(Error::Rejected { code: Code::ResourceExhausted, .. }) => list_members.await,
+                Err(error) if error.to_string().contains(REPLACES_LOST_CLUSTER) => list_members.await,
+                outcome => outcome.map(drop),
+            }
+        };
         match outcome {
             // Permissions are checked after the quorum has confirmed the read.
             Err(error) if !error.is_permission_denied() => Some(error.to_string()),

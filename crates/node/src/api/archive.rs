@@ -25,8 +25,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 pub use crate::fleet::ClusterReplay;
 #[doc(hidden)]
 pub use crate::snapshot::archive_reader::{
-    ArchiveReader, ArchivedHistory, ArchivedKeyspace, ArchivedLog, BeginBase, EntryObserver, Incarnation, Moment,
-    PointError,
+    ArchiveReader, ArchivedHistory, ArchivedKeyspace, ArchivedLog, BeginBase, EarlierCluster, EntryObserver,
+    Incarnation, Moment, PointError,
 };
 pub use crate::snapshot::replay::{BaseComparison, BaseInstall, Replay};
 
@@ -351,6 +351,29 @@ impl ArchiveSource {
             fork_index: history.forks.last().and_then(|fork| fork.start).map_or(0, |start| start.index),
             forks: history.forks.iter().map(|fork| fork.id).chain(discarded).filter(|id| *id != 0).collect(),
         })
+    }
+
+    /// The IDs of the restores that made this cluster a [copy](crate::RestorePurpose::Copy), declared or not. The named
+    /// keyspaces share them, because a copy also writes to their own backup URLs.
+    ///
+    /// # Errors
+    /// As [`ArchiveSource::ancestry`].
+    #[doc(hidden)]
+    pub fn copies(&self) -> Result<BTreeSet<u64>, Error> {
+        let history = history::read(&self.node.running().group.state.store.membership()).map_err(Error::fatal)?;
+        Ok(history.forks.iter().filter(|fork| fork.cause() == ForkCause::Copied).map(|fork| fork.id).collect())
+    }
+
+    /// Whether the cluster started empty, and no client has written to it. Setting up `root` does not count.
+    #[doc(hidden)]
+    pub fn is_cluster_unused(&self) -> bool {
+        self.node.default.is_cluster_unused()
+    }
+
+    /// Decides whether this member serves clients for as long as the cluster is [unused](Self::is_cluster_unused).
+    #[doc(hidden)]
+    pub fn set_earlier_cluster(&self, earlier: EarlierCluster) {
+        self.node.running().earlier_cluster.send_replace(earlier);
     }
 
     /// As [`BaseExport::empty`], with the current members and history. The archived log has neither, and a restored

@@ -31,6 +31,7 @@ impl Node {
     /// added beyond the quota or under NOSPACE. Some errors leave the outcome unknown; see [`Error`].
     pub async fn auth_change(&self, command: AuthCommand) -> Result<WithHeader<()>, Error> {
         self.default.reject_on_learner()?;
+        self.default.check_auth_change(&command).await?;
         let cost = auth_cost(&command);
         let written = self.default.write_system_rows(Command::Auth(command), cost).await?;
         Ok(WithHeader { header: self.header_at(written.revision), body: () })

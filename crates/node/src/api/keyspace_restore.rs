@@ -115,6 +115,7 @@ impl Node {
         is_migration: bool,
     ) -> Result<KeyspaceUpload, KeyspaceError> {
         self.check_manager()?;
+        self.default.check_not_lost().await?;
         let KeyspaceRestore { settings, root_password, revision_bump, skip_hash_check } = restore;
         let request = UploadBegin {
             name: name.to_owned(),

@@ -87,6 +87,7 @@ impl Node {
         root_password: Option<PasswordHash>,
     ) -> Result<KeyspaceStatus, KeyspaceError> {
         self.check_manager()?;
+        self.default.check_not_lost().await?;
         self.fleet().keyspaces.check_members_allow(&settings).await?;
         let root_password_hash = root_password.map(|hash| hash.expose().to_owned().into()).unwrap_or_default();
         let create =

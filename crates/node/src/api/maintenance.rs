@@ -143,6 +143,7 @@ impl Node {
     pub async fn snapshot(&self) -> Result<SnapshotReader, Error> {
         self.default.check_running()?;
         self.default.check_root()?;
+        self.default.check_not_lost().await?;
         let state = self.group().state.clone();
         let open = move |is_canceled: &dyn Fn() -> bool| SnapshotReader::new(state.export_data()?, is_canceled);
         self.default.spawn_full_scan("quorate-snapshot", open).await?

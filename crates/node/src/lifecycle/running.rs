@@ -12,6 +12,7 @@ use crate::env::{Env, in_real_time};
 use crate::fleet::Fleet;
 use crate::keyspace::Group;
 use crate::recovery::Recovery;
+use crate::snapshot::archive_reader::EarlierCluster;
 use parking_lot::Mutex;
 use quorate_wal::Wal;
 use std::sync::Arc;
@@ -32,6 +33,7 @@ pub(crate) struct Running {
     pub(crate) recovery: Recovery,
     pub(crate) tunnel_handler: Arc<TunnelHandler>,
     pub(crate) request_id_support: RequestIdSupport,
+    pub(crate) earlier_cluster: watch::Sender<EarlierCluster>,
     #[cfg(feature = "store")]
     pub(crate) update_queues: quorate_client::store::provider::UpdateQueues,
     pub(crate) wal: Wal,

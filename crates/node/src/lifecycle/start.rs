@@ -196,6 +196,7 @@ async fn start_once(
         recovery,
         tunnel_handler: service.tunnel_handler.clone(),
         request_id_support: RequestIdSupport::default(),
+        earlier_cluster: watch::Sender::default(),
         #[cfg(feature = "store")]
         update_queues: Default::default(),
         runtime: Handle::current(),

@@ -36,6 +36,18 @@ pub trait ArchiveReader: Send + Sync {
     fn retire<'a>(&'a self, timeline: &'a str) -> BoxFuture<'a, Result<(), String>>;
 }
 
+/// Whether the archive holds an earlier cluster with this one's members.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum EarlierCluster {
+    /// It does not, or it cannot be read, or there is no archive.
+    #[default]
+    NotFound,
+    /// That will be known in a moment.
+    Searching,
+    /// It does, in these timelines.
+    Found(Vec<String>),
+}
+
 /// A keyspace between its creation or undelete and its deletion.
 #[derive(Clone, Debug)]
 pub struct Incarnation {

@@ -223,8 +223,6 @@ pub fn restore_pod(cluster: &QuorateCluster, restore: &ClusterRestore) -> Templa
     args.extend(restore.skip_keyspaces.iter().map(|name| flag("skip-keyspace", name)));
     args.extend(cluster.spec.extra_args.iter().filter(|arg| arg.starts_with("--storage-engine=")).cloned());
     let mut template = Template::new(cluster, RESTORE, args);
-    // Not the flag, which an image of version 0.3.0 or earlier would reject.
-    template.add_variable(json!({ "name": "QUORATE_REQUIRE_ALL_KEYSPACES", "value": "true" }));
     let claim = json!({ "persistentVolumeClaim": { "claimName": cluster.claim_name(0) } });
     template.add_volume("data", DATA_MOUNT, claim);
     template
@@ -249,7 +247,6 @@ mod tests {
     fn a_restore_drops_only_the_keyspaces_that_it_is_told_to_skip() {
         let cluster = cluster(json!({ "restore": { "url": "s3://bucket/db", "skipKeyspaces": ["eu"] } }));
         let mut pod = restore_pod(&cluster, cluster.spec.restore.as_ref().unwrap());
-        assert_eq!(pod.container()["env"], json!([{ "name": "QUORATE_REQUIRE_ALL_KEYSPACES", "value": "true" }]));
         assert!(pod.container()["args"].as_array().unwrap().contains(&json!("--skip-keyspace=eu")));
     }
 

@@ -92,13 +92,9 @@ pub struct RestoreArgs {
     #[command(flatten)]
     point: PointArgs,
 
-    /// Leave out this named keyspace, such as one whose backup is damaged; repeat it on every member
+    /// Leave out this named keyspace, or with '*' all that the archive lacks; repeat it on every member
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     skip_keyspace: Vec<String>,
-
-    /// Fail, instead of warning, if the archive lacks a keyspace that --skip-keyspace does not name
-    #[arg(long, env = "QUORATE_REQUIRE_ALL_KEYSPACES")]
-    require_all_keyspaces: bool,
 
     #[command(flatten)]
     options: RestoreOptions,
@@ -197,19 +193,13 @@ async fn verify(archive: ArchiveArgs, keys: &KeyArgs, context: &Context) -> Resu
 
 impl RestoreArgs {
     async fn run(self) -> Result<(), CliError> {
-        let Self { archive, point, skip_keyspace, require_all_keyspaces, options } = self;
+        let Self { archive, point, skip_keyspace, options } = self;
         let revision_bump = options.revision_bump()?;
         let keyring = options.keys.keyring()?;
         let restore = async |archive: &Archive| {
             let mut plan = archive.plan(point.target().unwrap_or(Target::Latest)).map_err(CliError::failed)?;
             for name in &skip_keyspace {
-                // Without a catalog, the plan does not know the keyspaces that the restore finds to be missing.
-                if let Err(error) = plan.skip_keyspace(name) {
-                    if !require_all_keyspaces {
-                        return Err(CliError::failed(error));
-                    }
-                    warn(error)?;
-                }
+                plan.skip_keyspace(name).map_err(CliError::failed)?;
             }
             if let Some(purpose) = options.declared() {
                 plan.declare(purpose);
@@ -217,11 +207,8 @@ impl RestoreArgs {
             note_origin(archive, &plan)?;
             let progress = Progress::new("restoring", Unit::Bytes);
             let report = |done, total| progress.update(done, total);
-            let is_required = |name: &str| require_all_keyspaces && !skip_keyspace.iter().any(|skip| skip == name);
-            let flags = options.flags();
-            let keyring = keyring.as_ref();
             let restored =
-                offline::restore_required_keyspaces(&plan, flags, keyring, revision_bump, report, is_required).await;
+                offline::restore_cluster_backup(&plan, options.flags(), keyring.as_ref(), revision_bump, report).await;
             Ok((plan, restored.map_err(CliError::failed)?))
         };
         let (plan, (restored, data_dir)) =
@@ -259,8 +246,7 @@ fn print_outcome(name: &str, outcome: &KeyspaceOutcome) -> Result<(), CliError> 
     }
 }
 
-/// Says whose data is restored if there was a choice. A drill that began after the original cluster had stopped looks
-/// like its successor.
+/// Says whose data is restored if there was a choice.
 pub(super) fn note_origin(archive: &Archive, plan: &Plan) -> Result<(), CliError> {
     let timelines = archive.timelines();
     let id = plan.timeline();

@@ -53,7 +53,8 @@ pub struct Query {
     exclude: HashSet<String>,
     serializable: bool,
     /// `scope=member`: another member's CORRUPT alarm does not count. A load balancer would otherwise drop all members,
-    /// and so every named keyspace. Earlier versions ignore the parameter, so it is safe during an upgrade.
+    /// and so every named keyspace. Nor does it count that the cluster is empty in place of a lost one, because `quorate
+    /// recover` must reach it. Earlier versions ignore the parameter, so it is safe during an upgrade.
     is_member_scope: bool,
     /// Whether to list each check in addition to the overall result.
     verbose: bool,
@@ -133,7 +134,8 @@ impl Probe {
 
 /// 200 on a leader that has a quorum and serves clients, 503 elsewhere.
 async fn leader(State(shared): State<Arc<SharedState>>, probe: Probe) -> Result<&'static str, Failure> {
-    let leads = |node: Node| node.leads() && node.has_leader() && node.out_of_service().is_none();
+    let serves = |node: &Node| node.out_of_service().is_none() && node.local().lost_cluster().is_none();
+    let leads = |node: Node| node.leads() && node.has_leader() && serves(&node);
     if probe.is_draining {
         Err(Failure::unavailable(DRAINING))
     } else if !probe.is_early && shared.system.in_keyspace(&probe.keyspace).is_ok_and(leads) {
@@ -180,6 +182,9 @@ async fn unhealthy_reason(node: &Node, query: &Query) -> Option<String> {
     if !query.serializable && !node.has_leader() {
         return Some("RAFT NO LEADER".to_owned());
     }
+    if let Err(reason) = check_not_lost(node, query).await {
+        return Some(reason);
+    }
     check_read(node, query.serializable).await.err().map(|error| format!("RANGE ERROR:{error}"))
 }
 
@@ -200,11 +205,23 @@ pub async fn check_liveness(node: &Node) -> Result<(), Error> {
 /// Reads a single key, which need not exist, so the cost does not grow with the data. This also works on a learner,
 /// which rejects only client requests. A catalog-only member has no key to read.
 async fn probe_read(node: &Node) -> Result<(), Error> {
+    // The store is empty then, and `check_not_lost` covers what that means for clients.
+    if node.local().withholds_data() {
+        return Ok(());
+    }
     let key = KeyRange::Single(Bytes::from_static(b"\0"));
     match node.range(RangeRequest { keys_only: true, serializable: true, ..RangeRequest::new(key) }).await {
         Ok(_) | Err(Error::NotSupportedForLearner) => Ok(()),
         Err(error) => Err(error),
     }
+}
+
+async fn check_not_lost(node: &Node, query: &Query) -> Result<(), String> {
+    // Without a leader, the search has not begun, and other checks fail.
+    if query.is_member_scope || !node.has_leader() {
+        return Ok(());
+    }
+    with_check_timeout(node.local().check_not_lost()).await
 }
 
 async fn check_read(node: &Node, serializable: bool) -> Result<(), String> {
@@ -286,6 +303,12 @@ async fn run_checks(
                 writeln!(report, "[-]{} failed: {reason}", check.name)
             }
         };
+    }
+    if path == "readyz"
+        && let Err(reason) = check_not_lost(&node, &query).await
+    {
+        failed = true;
+        let _ = writeln!(report, "[-]data failed: {reason}");
     }
     if probe.is_early && path.starts_with("readyz") {
         failed = true;

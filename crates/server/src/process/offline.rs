@@ -77,7 +77,7 @@ pub async fn restore_as(
 /// Like [`restore_with`], from a point in a continuous backup. `flags` are as in [`RestoreRequest`].
 ///
 /// # Errors
-/// As [`restore_with`], for a missing or corrupt object.
+/// As [`restore_with`], for a missing or corrupt object, or a missing keyspace that the plan does not skip.
 #[cfg(feature = "backup")]
 pub async fn restore_backup(
     plan: &quorate_backup::Plan,
@@ -102,23 +102,6 @@ pub async fn restore_cluster_backup(
     revision_bump: u64,
     progress: impl FnMut(u64, u64) + Send,
 ) -> Result<(quorate_backup::RestoredCluster, PathBuf), StartError> {
-    restore_required_keyspaces(plan, flags, keyring, revision_bump, progress, |_| false).await
-}
-
-/// Like [`restore_cluster_backup`], but restores nothing if it would leave out a keyspace that `is_required`.
-///
-/// # Errors
-/// As [`restore_backup`], or [`StartError::Node`] with the keyspaces that the archive lacks.
-#[cfg(feature = "backup")]
-#[doc(hidden)]
-pub async fn restore_required_keyspaces(
-    plan: &quorate_backup::Plan,
-    flags: Vec<OsString>,
-    keyring: Option<&Keyring>,
-    revision_bump: u64,
-    progress: impl FnMut(u64, u64) + Send,
-    is_required: impl Fn(&str) -> bool,
-) -> Result<(quorate_backup::RestoredCluster, PathBuf), StartError> {
     let new = NewDataDir::claim(flags)?;
     let restored = plan.restore_cluster(&new.config, keyring, revision_bump, &new.env, progress).await;
     let restored = restored.map_err(|error| match &error {
@@ -127,16 +110,6 @@ pub async fn restore_required_keyspaces(
         }
         _ => Error::Fatal(error.to_string()),
     })?;
-    let mut dropped = Vec::new();
-    for (name, outcome) in restored.keyspaces.iter().filter(|(name, _)| is_required(name)) {
-        if let quorate_backup::KeyspaceOutcome::LeftOut(reason) = outcome {
-            dropped.push(format!("keyspace {name} would be dropped: {reason}"));
-        }
-    }
-    if !dropped.is_empty() {
-        let advice = "Nothing was restored; to do without a keyspace, name it in --skip-keyspace";
-        return Err(Error::Fatal(format!("{}. {advice}", dropped.join("; "))).into());
-    }
     Ok((restored, new.keep()?))
 }
 

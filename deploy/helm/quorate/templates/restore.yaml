@@ -105,9 +105,6 @@ spec:
             - {{ quote . }}
             {{- end }}
             {{- end }}
-          env:
-            # Not the flag, which an image of version 0.3.0 or earlier would reject.
-            - {name: QUORATE_REQUIRE_ALL_KEYSPACES, value: "true"}
           {{- with (.Values.backup | default dict).credentialsSecret }}
           envFrom:
             - secretRef:

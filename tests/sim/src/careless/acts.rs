@@ -167,9 +167,9 @@ impl Run {
         self.note(format!("restore the old backup on m{machine}"));
         self.make_founder(machine);
         let archive = paused_runtime().block_on(Archive::open_at(location, None)).expect("an archive");
-        self.cluster.machines[machine]
-            .restore_cluster(&archive.plan(Target::Latest).expect("a plan"))
-            .expect("a restore");
+        let mut plan = archive.plan(Target::Latest).expect("a plan");
+        plan.skip_keyspace("*").expect("a wildcard");
+        self.cluster.machines[machine].restore_cluster(&plan).expect("a restore");
         self.boot(machine);
         self.pass(Duration::from_secs(3));
     }

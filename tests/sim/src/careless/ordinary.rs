@@ -94,7 +94,8 @@ impl Run {
         self.make_founder(drill);
         let archive = paused_runtime().block_on(Archive::open_at(location, None)).expect("an archive");
         // After a split brain, the operator would have to name a timeline.
-        if let Ok(plan) = archive.plan(Target::Latest) {
+        if let Ok(mut plan) = archive.plan(Target::Latest) {
+            plan.skip_keyspace("*").expect("a wildcard");
             self.note(format!("restore the backup at the address of m{retired}"));
             self.cluster.machines[drill].restore_cluster(&plan).expect("a restore");
             self.boot(drill);

@@ -134,7 +134,9 @@ impl World {
 
     fn restore_point(&mut self, archive: &Archive, target: Target) -> Result<(), String> {
         self.log(format!("restoring {target}"));
-        let plan = archive.plan(target).map_err(|error| error.to_string())?;
+        let mut plan = archive.plan(target).map_err(|error| error.to_string())?;
+        // Which keyspaces may be missing is checked below.
+        plan.skip_keyspace("*").map_err(|error| error.to_string())?;
         let mut lone = LoneMachine::new(&self.plan);
         lone.machine.options.encryption.clone_from(&self.machines[0].options.encryption);
         let cluster = lone.machine.restore_cluster(&plan).map_err(|text| format!("cannot restore {target}: {text}"))?;

@@ -27,7 +27,9 @@ async fn an_archive_that_lost_all_named_keyspaces_does_not_verify() {
     std::fs::remove_dir_all(archive.path().join(timeline).join("keyspaces")).unwrap();
     let problem = "the cluster had named keyspaces, but their catalog is missing";
     assert!(archive.run("verify", &[]).unwrap_err().to_string().contains(problem));
-    assert!(archive.restore_report(&[]).contains(problem));
+    let error = archive.rejected_restore(&[]);
+    assert!(error.contains(problem) && error.contains("--skip-keyspace '*'"), "{error}");
+    assert!(archive.restore_report(&["--skip-keyspace=*"]).contains(problem));
 }
 
 mod nightly {

@@ -5,10 +5,10 @@ use quorate_testkit::wait::eventually;
 use super::*;
 
 /// Makes the archive unwritable until dropped. A file in its place stops even root.
-struct Outage(PathBuf);
+pub(super) struct Outage(PathBuf);
 
 impl Outage {
-    fn begin(archive: &Archive) -> Outage {
+    pub(super) fn begin(archive: &Archive) -> Outage {
         // A link is replaced in one step, so that the server never finds the path free.
         let path = archive.path();
         let next = archive.path().with_extension("next");
@@ -18,7 +18,7 @@ impl Outage {
     }
 
     /// Turns the archive's path into a link to its directory.
-    fn prepare(archive: &Archive) {
+    pub(super) fn prepare(archive: &Archive) {
         std::fs::create_dir(archive.path().with_extension("real")).unwrap();
         drop(Outage(archive.path()));
     }
@@ -37,6 +37,7 @@ async fn a_recreated_cluster_with_the_same_id_leaves_the_old_timeline_alone() {
     let mut cluster = Cluster::start(archive.spec(1)).await.unwrap();
     archive.wait_for(put(&cluster, "a", "first").await).await;
     cluster.terminate(0).await;
+    archive.retire_first();
     let first = archive.timelines().remove(0);
     std::fs::remove_dir_all(cluster.data_dir(0)).unwrap();
     cluster.restart_with(0, &["--backup-retention=1s", "--backup-base-interval=1s"]);

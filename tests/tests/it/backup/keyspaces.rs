@@ -181,7 +181,7 @@ async fn format_2_is_restored_and_its_damage_is_named() {
     tar(&["-xzf", &file(FIXTURE, "tar.gz").to_string_lossy(), "-C", &archive.path().to_string_lossy()]);
     let key = archive.key_flag();
     archive.run("verify", &[&key]).unwrap();
-    let restored = archive.restore(ClusterSpec::new(1).flag(&key), &[&key]).await;
+    let restored = archive.restore(ClusterSpec::new(1).flag(&key), &[&key, "--skip-keyspace=zoned"]).await;
     assert_eq!(names(&restored).await, ["default", "locked"]);
     assert_eq!(read(&restored, "locked").await, "second");
     let cli = archive.cli(&restored);
@@ -194,7 +194,7 @@ async fn format_2_is_restored_and_its_damage_is_named() {
     let warning = "warning: the backup has no keyspace \"gome\", so this restores the data of keyspace default";
     assert!(output.status.success() && String::from_utf8_lossy(&output.stderr).contains(warning), "{output:?}");
     // Revision 3 of the default keyspace was written after "first", and before everything else.
-    let report = archive.restore_report(&[&key, "--to-revision=2"]);
+    let report = archive.restore_report(&[&key, "--to-revision=2", "--skip-keyspace=zoned"]);
     assert!(report.contains("gone to revision 2\n") && report.contains("locked to revision 2\n"), "{report}");
 
     for object in ["pack", "base", "catalog", "head", "index"].into_iter().flat_map(|kind| archive.shared(kind)) {
@@ -211,7 +211,21 @@ async fn format_2_is_restored_and_its_damage_is_named() {
     std::fs::remove_file(&archive.shared("base")[0]).unwrap();
     assert!(archive.run("verify", &[&key]).unwrap_err().to_string().contains("keyspace locked: "));
     assert!(archive.rejected_restore(&[&key]).contains("is missing; to restore the other keyspaces without it"));
-    assert!(archive.restore_report(&[&key, "--skip-keyspace=locked"]).contains("locked is NOT restored"));
+    assert!(archive.restore_report(&[&key, "--skip-keyspace=locked,zoned"]).contains("locked is NOT restored"));
+}
+
+#[test]
+fn a_restore_refuses_to_leave_out_a_zoned_keyspace_that_is_not_skipped() {
+    let Some(archive) = Archive::new() else { return };
+    std::fs::create_dir(archive.path()).unwrap();
+    tar(&["-xzf", &file(FIXTURE, "tar.gz").to_string_lossy(), "-C", &archive.path().to_string_lossy()]);
+    let key = archive.key_flag();
+    for flags in [&[key.as_str()][..], &[&key, "--to-revision=2"], &[&key, "--skip-keyspace=locked"]] {
+        let error = archive.rejected_restore(flags);
+        assert!(error.contains("zoned would be dropped") && error.contains("add --skip-keyspace zoned"), "{error}");
+    }
+    assert!(archive.rejected_restore(&[&key, "--skip-keyspace=zoend"]).contains("has no named keyspace"));
+    assert!(archive.restore_report(&[&key, "--skip-keyspace=*"]).contains("Replayed keyspace locked"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -282,13 +296,13 @@ mod slow {
             assert!(!std::fs::read(&object).unwrap().windows(6).any(|bytes| bytes == b"secret"), "{object:?}");
         }
 
-        let report = archive.restore_report(&[&key, "--to-time", &early]);
+        let report = archive.restore_report(&[&key, "--to-time", &early, "--skip-keyspace=*"]);
         for expected in
             ["late is not restored: it was created", "zoned is NOT restored: it is limited", "2 more member(s)"]
         {
             assert!(report.contains(expected), "{report}");
         }
-        let strict = [&key, "--to-time", &early, "--require-all-keyspaces"];
+        let strict = [&key, "--to-time", &early];
         let error = archive.rejected_restore(&strict);
         assert!(error.contains("keyspace zoned would be dropped: it is limited") && !error.contains("late"), "{error}");
         let flags = [&strict[..], &["--skip-keyspace=zoned"]].concat();
@@ -306,8 +320,11 @@ mod slow {
         // On one member, with the revision bump.
         let prepare = |cluster: &Cluster, member| {
             let identity = cluster.identity_flags(member);
-            let flags: Vec<_> =
-                identity.iter().map(String::as_str).chain([key.as_str(), "--revision-time=1767225600"]).collect();
+            let flags: Vec<_> = identity
+                .iter()
+                .map(String::as_str)
+                .chain([key.as_str(), "--revision-time=1767225600", "--skip-keyspace=zoned"])
+                .collect();
             archive.run("restore", &flags).unwrap();
         };
         let mut latest = Cluster::start_on(ClusterSpec::new(1).flag(&key), prepare).await.unwrap();
@@ -398,8 +415,9 @@ mod slow {
 
         // What remains is an archive in format 1, whose base still names the keyspace.
         std::fs::remove_dir_all(newest.join("keyspaces")).unwrap();
-        assert!(archive.restore_report(&[]).contains("keyspace a is NOT restored: the archive has only the default"));
-        assert!(archive.rejected_restore(&["--require-all-keyspaces"]).contains("keyspace a would be dropped"));
-        archive.restore_report(&["--require-all-keyspaces", "--skip-keyspace=a"]);
+        std::fs::remove_dir_all(newest.join("default/includes")).unwrap();
+        let error = archive.rejected_restore(&[]);
+        assert!(error.contains("keyspace a would be dropped: the archive has only the default"), "{error}");
+        assert!(archive.restore_report(&["--skip-keyspace=a"]).contains("keyspace a is NOT restored"));
     }
 }

@@ -3,6 +3,8 @@
 mod audit;
 mod faults;
 mod keyspaces;
+mod lost_volumes;
+mod mounts;
 mod recover;
 mod restore;
 mod stores;
@@ -23,6 +25,8 @@ use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::http;
 use quorate_tests::quorate::Quorate;
 use serde_json::Value;
+
+const LOST: &str = "this cluster is empty, and its backup holds an earlier one";
 
 struct Archive {
     quorate: Quorate,
@@ -66,6 +70,11 @@ impl Archive {
     async fn wait_for(&self, revision: i64) -> String {
         let window = || self.windows().into_iter().find(|window| window["end"]["revision"] == revision);
         eventually("the archive to catch up", async || window()).await["end"]["time"].as_str().unwrap().to_owned()
+    }
+
+    /// Lets a cluster serve that has started empty in place of the first one.
+    fn retire_first(&self) {
+        self.run("retire", &["--timeline", self.timelines()[0]["id"].as_str().unwrap()]).unwrap();
     }
 
     /// Starts a new cluster from the archive. It keeps the revision, so that its keys compare equal.
@@ -116,6 +125,14 @@ async fn wait_for_health(cluster: &Cluster, member: usize, text: &str) {
     let endpoint = format!("--endpoints={}", cluster.endpoint(member));
     let health = || Quorate::find().unwrap().output(&["check", "health", &endpoint]).stdout;
     eventually(text, async || String::from_utf8(health()).unwrap().contains(text)).await;
+}
+
+/// Waits until every member refuses reads, because the cluster is empty in place of an earlier one.
+async fn wait_until_withheld(cluster: &Cluster) {
+    for member in cluster.running() {
+        let refusal = async || cluster.client(member).get("k", false).await.err();
+        eventually("the refusal", async || refusal().await.filter(|status| status.message().contains(LOST))).await;
+    }
 }
 
 async fn metric(cluster: &Cluster, member: usize, name: &str) -> f64 {

@@ -23,6 +23,14 @@ impl Archive {
         }
     }
 
+    /// Makes the first write of an empty cluster, and leaves the earlier ones in force.
+    pub(super) async fn write_despite_earlier_clusters(&self, cluster: &Cluster, value: &str) {
+        let ids: Vec<_> = self.timelines().iter().map(|timeline| timeline["id"].as_str().unwrap().to_owned()).collect();
+        ids.iter().for_each(|id| drop(self.run("retire", &["--timeline", id]).unwrap()));
+        put(cluster, "k", value).await;
+        ids.iter().for_each(|id| std::fs::remove_dir_all(self.path().join(id).join("default/retired")).unwrap());
+    }
+
     /// Runs a command against the running members, and returns whether it succeeded and all that it printed.
     fn attempt(&self, cluster: &Cluster, words: &[&str]) -> (bool, String) {
         let endpoints: Vec<_> = cluster.running().into_iter().map(|member| cluster.endpoint(member)).collect();
@@ -49,14 +57,14 @@ impl Archive {
     }
 }
 
-async fn lose_all_volumes(cluster: &mut Cluster) {
+pub(super) async fn lose_all_volumes(cluster: &mut Cluster) {
     let members = cluster.running();
     for member in &members {
         cluster.kill9(*member);
         std::fs::remove_dir_all(cluster.data_dir(*member)).unwrap();
     }
     members.into_iter().for_each(|member| cluster.restart(member));
-    cluster.wait_serving().await;
+    wait_until_withheld(cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -67,10 +75,11 @@ async fn a_restore_asks_before_it_replaces_keys_or_chooses_between_clusters() {
     archive.write_all(&cluster, &["default"], "first").await;
     let first = archive.timelines()[0]["id"].as_str().unwrap().to_owned();
     lose_all_volumes(&mut cluster).await;
-    archive.write_all(&cluster, &["default"; 2], "second").await;
+    archive.write_despite_earlier_clusters(&cluster, "second").await;
+    archive.write_all(&cluster, &["default"], "second").await;
     archive.recover(&cluster, &["--yes", &from], false, "the default keyspace is not empty");
     lose_all_volumes(&mut cluster).await;
-    put(&cluster, "k", "third").await;
+    archive.write_despite_earlier_clusters(&cluster, "third").await;
     let listing = archive.recover(&cluster, &["--yes", &from], false, "with --keep TIMELINE");
     assert!(listing.contains(&first), "{listing}");
 
@@ -257,7 +266,11 @@ mod slow {
         archive.recover(&cluster, &["--yes", "--from", &elsewhere], false, "only from their own --backup-url");
 
         // The second run does only what the first could not.
+        archive.retire_first();
+        cluster.wait_serving().await;
         cli.run("keyspace create a");
+        let earlier = archive.path().join(archive.timelines()[0]["id"].as_str().unwrap());
+        std::fs::remove_dir_all(earlier.join("default/retired")).unwrap();
         archive.recover(&cluster, &from, false, "a keyspace with this name exists");
         assert_eq!(read(&cluster, "default").await, "archived");
         assert!(write(&cluster, "default", "since").await > 1_000_000_000);

@@ -5,6 +5,7 @@ use quorate_testkit::wait::eventually;
 
 use super::keyspaces::{connect, write};
 use super::*;
+use crate::old_data::{file, tar};
 
 const ASKS: &str = "choose one with --timeline";
 const DIVERGED: &str = "machines were copied or reverted";
@@ -57,6 +58,67 @@ async fn a_time_after_the_loss_of_a_cluster_does_not_restore_its_drill() {
     archive.run("retire", &[&of_drill]).unwrap();
     assert!(archive.restore_report(&[]).contains("to revision 3\n"));
     assert!(archive.restore_report(&[&of_drill]).contains("to revision 4\n"));
+}
+
+impl Archive {
+    /// Loses production at revision 2, and then writes in a cluster that is restored on another address with `flags`.
+    async fn restore_elsewhere_and_write(&self, flags: &[&str]) {
+        let mut production = Cluster::start(self.spec(1)).await.unwrap();
+        self.wait_for(put(&production, "k", "production").await).await;
+        production.terminate(0).await;
+        let mut restored = self.restore(self.spec(1), flags).await;
+        self.wait_for(put(&restored, "k", "restored").await).await;
+        restored.terminate(0).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_drill_after_the_loss_of_a_cluster_is_not_taken_for_its_successor() {
+    let Some(archive) = Archive::new() else { return };
+    archive.restore_elsewhere_and_write(&[]).await;
+    let [of_production, _] = archive.two_timelines().await;
+    let error = archive.rejected_restore(&[]);
+    assert!(error.contains(ASKS) && error.contains("may be a drill"), "{error}");
+    assert!(archive.restore_report(&[&of_production]).contains("to revision 2\n"));
+
+    // It was the real restore, on new hosts.
+    archive.run("retire", &[&of_production]).unwrap();
+    assert!(archive.restore_report(&[]).contains("to revision 3\n"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_declared_replacement_on_other_hosts_is_the_successor() {
+    let Some(archive) = Archive::new() else { return };
+    archive.restore_elsewhere_and_write(&["--as=replacement"]).await;
+    assert!(archive.restore_report(&[]).contains("to revision 3\n"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_drill_does_not_take_over_the_own_backup_of_a_keyspace() {
+    let (Some(archive), Some(own)) = (Archive::new(), Archive::new()) else { return };
+    let mut production = Cluster::start(archive.spec(1)).await.unwrap();
+    let options = KeyspaceOptions::new().backup_url(own.url());
+    connect(&production, "default").await.keyspace_create("a", options, None).await.unwrap();
+    let revision = write(&production, "a", "production").await;
+    archive.wait_for_keyspace("a", revision).await;
+    own.wait_for(revision).await;
+    production.terminate(0).await;
+    // The keyspace's URL is among its settings, so the drill needs no flag to write there.
+    let drill = archive.restore(ClusterSpec::new(1), &["--as=copy"]).await;
+    own.wait_for(write(&drill, "a", "drill").await).await;
+    assert!(own.rejected_restore(&[]).contains(ASKS));
+}
+
+#[test]
+fn a_drill_is_recognized_in_both_formats() {
+    for fixture in ["backup-bde5180b-drill", "backup-drill"] {
+        let Some(archive) = Archive::new() else { return };
+        std::fs::create_dir(archive.path()).unwrap();
+        tar(&["-xzf", &file(fixture, "tar.gz").to_string_lossy(), "-C", &archive.path().to_string_lossy()]);
+        let error = archive.rejected_restore(&[]);
+        assert!(error.contains(ASKS), "{error}");
+        assert_eq!(error.contains("may be a drill"), fixture == "backup-drill", "{error}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

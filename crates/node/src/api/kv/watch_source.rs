@@ -125,6 +125,7 @@ impl WatchSource {
 }
 
 async fn open_stream(local: &LocalKeyspace, create: &WatchCreate) -> Result<(WatchStream, Revision), WatchError> {
+    local.check_not_lost().await?;
     local.check_watch(create)?;
     let (control, mut stream) = local.watch_stream();
     control.create(create.clone());

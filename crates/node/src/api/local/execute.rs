@@ -26,6 +26,7 @@ impl LocalKeyspace {
     pub async fn execute_or_drop_reply(&self, txn: Txn) -> Result<WithHeader<Option<TxnReply>>, Error> {
         let txn = validate::txn(txn, &self.running.config)?;
         self.check_serves_data()?;
+        self.check_not_lost().await?;
         if txn.is_read_only() {
             let WithHeader { header, body } = self.read_txn(txn).await?;
             return Ok(WithHeader { header, body: Some(body) });

@@ -20,6 +20,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
 impl LocalKeyspace {
     pub async fn renew_leases(&self, ids: &[LeaseId]) -> Result<WithHeader<Vec<i64>>, Error> {
         self.check_serves_data()?;
+        self.check_not_lost().await?;
         let ids = self.permitted_prefix(&ids[..ids.len().min(LeaseRenewer::BATCH_MAX)]).await?;
         let header = self.header();
         let renewed = in_real_time(self.running.env.as_ref(), Box::pin(self.group().lease_renew(ids)));
@@ -54,6 +55,7 @@ impl LocalKeyspace {
 
     pub async fn lease_grant(&self, id: LeaseId, ttl_seconds: i64) -> Result<WithHeader<(LeaseId, i64)>, Error> {
         self.check_serves_data()?;
+        self.check_not_lost().await?;
         if ttl_seconds > LEASE_TTL_SECONDS_MAX {
             return Err(Error::Rejected(Rejection::LeaseTtlTooLarge));
         }
@@ -76,12 +78,14 @@ impl LocalKeyspace {
 
     pub async fn lease_revoke(&self, id: LeaseId) -> Result<WithHeader<()>, Error> {
         self.check_serves_data()?;
+        self.check_not_lost().await?;
         let written = self.write(Command::LeaseRevoke { id }).await?;
         Ok(WithHeader { header: self.header_at(written.revision), body: () })
     }
 
     pub async fn lease_time_to_live(&self, id: LeaseId, keys: bool) -> Result<WithHeader<LeaseTimeToLive>, Error> {
         self.check_serves_data()?;
+        self.check_not_lost().await?;
         let ttl_seconds = self.group().lease_remaining_seconds(id).await?;
         self.group().linearize().await?;
         let view = self.group().state.data_view()?;
@@ -120,6 +124,7 @@ impl LocalKeyspace {
 
     pub async fn leases(&self) -> Result<WithHeader<Vec<LeaseId>>, Error> {
         self.check_serves_data()?;
+        self.check_not_lost().await?;
         self.auth().check_user(&self.caller)?;
         let leases = self.group().lease_list().await?;
         if self.check_root().is_err() {

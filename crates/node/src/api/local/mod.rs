@@ -6,6 +6,7 @@
 mod browse;
 mod execute;
 mod leases;
+mod lost_cluster;
 mod past;
 mod read;
 

@@ -18,6 +18,7 @@ use tokio::time::Instant;
 impl LocalKeyspace {
     pub async fn range(&self, request: RangeRequest) -> Result<WithHeader<RangeReply>, Error> {
         validate::range(&request)?;
+        self.check_not_lost().await?;
         if !request.serializable {
             self.check_serves_data()?;
             self.group().linearize_read(&self.caller).await?;
@@ -61,6 +62,7 @@ impl LocalKeyspace {
 
     /// Opens a view in which the caller may read `range`.
     pub(super) async fn read_view(&self, range: &KeyRange, serializable: bool) -> Result<ReadView, Error> {
+        self.check_not_lost().await?;
         if !serializable {
             self.check_serves_data()?;
             self.group().linearize_read(&self.caller).await?;

@@ -25,6 +25,7 @@ pub async fn member_status(ctx: &RequestContext, _: pb::StatusRequest) -> Rpc<pb
     if ctx.is_early {
         errors.push(quorate_client::health::NOT_READY.to_owned());
     }
+    errors.extend(ctx.keyspace().lost_cluster().map(|error| error.to_string()));
     // The trailing space is etcd's.
     errors.extend(status.alarms.iter().map(|alarm| format!("memberID:{} alarm:{} ", alarm.member, alarm.kind.name())));
     Ok(pb::StatusResponse {

@@ -122,6 +122,8 @@ impl WatchResponses {
         let request: pb::WatchRequest = decode(message.clone())?;
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => {
+                // This ends the stream, after which clients resume their watchers.
+                self.session.ctx.keyspace().check_not_lost().await.map_err(status)?;
                 let fragment = create.fragment;
                 let create = convert::watch_create(create);
                 let authorized = self.authorize(&create).await;
