@@ -722,7 +722,7 @@ def test_a_keyspace_is_created_changed_and_deleted(page, member):
     expect(page.get_by_text("Saved.")).to_be_visible()
     expect(page.get_by_label("Quota in MiB")).to_have_value("128")
     settings = {"replicas": 1, "quota_bytes": str(128 << 20), "requests_per_second": 500, "retention_revisions": "1000"}
-    assert keyspaces(member)["team-a"]["settings"] == settings
+    assert keyspaces(member)["team-a"]["settings"] == {**settings, "has_chosen_replicas": True}
 
     link(page, "Keyspaces").click()
     expect(page.locator("tbody tr")).to_contain_text(["defaultHealthy0", "team-aHealthy0"])

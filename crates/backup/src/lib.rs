@@ -27,6 +27,7 @@ mod catalog;
 mod error;
 mod format;
 mod options;
+mod placement;
 mod released;
 mod restore_time;
 mod shared;

@@ -4,6 +4,7 @@ use std::fmt;
 
 use bytes::Bytes;
 use quorate_proto::quorate_v1::{KeyspaceRestoreRequest, KeyspaceRestoreResponse, KeyspaceRestoreStart};
+use quorate_proto::settings::BUMP_BY_CLOCK;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -28,7 +29,8 @@ const QUEUED_MAX: usize = 4;
 pub struct RestoreOptions {
     settings: KeyspaceOptions,
     root_password: Option<String>,
-    revision_bump: u64,
+    /// `None` derives the revision from the clock.
+    revision_bump: Option<u64>,
     skip_hash_check: bool,
     is_migration: bool,
     /// A cluster ID and a revision.
@@ -36,12 +38,14 @@ pub struct RestoreOptions {
 }
 
 impl RestoreOptions {
-    /// Returns options that keep the snapshot's revision and history, with the default settings.
+    /// Returns options with the default settings. The new revision follows from the member's clock, so that it exceeds
+    /// every one that clients have seen, and a watcher reads its keys again instead of missing changes.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Sets the keyspace's settings. Its quota also limits the size of the file.
+    /// Sets the keyspace's settings. Its quota also limits the size of the file. The zones default to those of the last
+    /// keyspace that had the name.
     pub fn settings(mut self, settings: KeyspaceOptions) -> Self {
         self.settings = settings;
         self
@@ -53,9 +57,10 @@ impl RestoreOptions {
         self
     }
 
-    /// Skips this many revisions ahead of the snapshot. If nonzero, all earlier revisions count as compacted.
+    /// Skips this many revisions ahead of the snapshot instead. All earlier revisions count as compacted, except with
+    /// 0, which keeps the snapshot's revision and history.
     pub fn bump_revision(mut self, amount: u64) -> Self {
-        self.revision_bump = amount;
+        self.revision_bump = Some(amount);
         self
     }
 
@@ -68,7 +73,7 @@ impl RestoreOptions {
     /// For `quorate migrate`. `replaces` is the cluster ID and the revision of the keyspace that has the name now.
     #[doc(hidden)]
     pub fn migration(self, replaces: Option<(u64, i64)>) -> Self {
-        Self { is_migration: true, replaces, ..self }
+        Self { is_migration: true, replaces, revision_bump: Some(0), ..self }
     }
 }
 
@@ -80,7 +85,7 @@ impl fmt::Debug for RestoreOptions {
 }
 
 impl Client {
-    /// Creates a keyspace from an unencrypted snapshot file of Quorate or etcd, with its history, leases, users and
+    /// Creates a keyspace from an unencrypted snapshot file of Quorate or etcd, with its leases, users and
     /// roles. Returns once a quorum of its replicas holds the data. The client's timeout applies only to the start.
     ///
     /// If the default keyspace has authentication enabled and the snapshot does not, the server generates a password as
@@ -126,7 +131,7 @@ impl Client {
         let mut start = KeyspaceRestoreStart::default();
         start.name = name.to_owned();
         start.settings = Some(options.settings.settings);
-        start.revision_bump = options.revision_bump;
+        start.revision_bump = options.revision_bump.unwrap_or(BUMP_BY_CLOCK);
         start.skip_hash_check = options.skip_hash_check;
         start.is_migration = options.is_migration;
         if let Some((cluster_id, revision)) = options.replaces {

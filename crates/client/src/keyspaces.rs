@@ -47,7 +47,7 @@ impl KeyspaceOptions {
         Self::default()
     }
 
-    /// Sets the number of copies, from 1 to 7. Default 3, or the number of members if that is less.
+    /// Sets the number of copies, from 1 to 7. Default 3, or one per member until the cluster has three.
     pub fn replicas(mut self, replicas: u32) -> Self {
         self.settings.replicas = Some(replicas);
         self
@@ -109,6 +109,13 @@ impl KeyspaceOptions {
     /// Makes every attempt to delete the keyspace fail, until an update sets this to `false`.
     pub fn protect(mut self, protect: bool) -> Self {
         self.settings.protect = Some(protect);
+        self
+    }
+
+    /// Whether a new keyspace may take the name of a deleted one, whose `USER@KEYSPACE` certificates are then valid in
+    /// it. By default, a cluster with `--client-cert-auth` allows that only for a restore.
+    pub fn reuse_name(mut self, reuse: bool) -> Self {
+        self.settings.reuse_name = Some(reuse);
         self
     }
 

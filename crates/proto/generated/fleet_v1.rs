@@ -439,6 +439,17 @@ pub struct CatalogHeader {
     /// The keyspaces in the trash, oldest first. They have no rows, which an earlier version would take for live keyspaces.
     #[prost(message, repeated, tag = "7")]
     pub tombstones: ::prost::alloc::vec::Vec<Tombstone>,
+    /// The last deleted keyspace of each name, oldest first. Outlives the tombstones.
+    #[prost(message, repeated, tag = "10")]
+    pub former_keyspaces: ::prost::alloc::vec::Vec<FormerKeyspace>,
+}
+/// What the next keyspace of a name must respect.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FormerKeyspace {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "2")]
+    pub zones: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Members keep their copies of a deleted keyspace for as long as the catalog has this.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -801,6 +812,9 @@ pub struct MemberReport {
     /// Whether its version knows the log entries and catalog fields that 0.5.0 added.
     #[prost(bool, tag = "10")]
     pub is_newer_than_0_4: bool,
+    /// Whether a client certificate can name a user on it.
+    #[prost(bool, tag = "13")]
+    pub has_client_cert_auth: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReplicaReport {

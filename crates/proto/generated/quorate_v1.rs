@@ -2687,7 +2687,8 @@ pub mod change_log_server {
 #[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KeyspaceSettings {
-    /// The number of copies, from 1 to 7. The default is 3, or the number of members if that is less.
+    /// The number of copies, from 1 to 7. The default is 3. In a smaller cluster it is the number of members, and rises
+    /// to 3 once the cluster has grown.
     #[prost(uint32, optional, tag = "1")]
     pub replicas: ::core::option::Option<u32>,
     /// The zones in which the data may be stored. By default, or if empty, all of them.
@@ -2720,6 +2721,15 @@ pub struct KeyspaceSettings {
     /// Whether every attempt to delete the keyspace fails. By default, false.
     #[prost(bool, optional, tag = "11")]
     pub protect: ::core::option::Option<bool>,
+    /// Set by the cluster while `replicas` is below 3. If false, that was the default, and rises with the cluster. Absent
+    /// in a keyspace from 0.4.0 or earlier, which keeps its number. An update ignores it.
+    #[prost(bool, optional, tag = "14")]
+    pub has_chosen_replicas: ::core::option::Option<bool>,
+    /// Only for a new keyspace, and not stored: whether it may take the name of a deleted one, whose USER@KEYSPACE
+    /// certificates are then valid in it. Matters only with `--client-cert-auth`. By default, true for KeyspaceRestore and
+    /// for a keyspace that returns from the trash under its own name, and otherwise false.
+    #[prost(bool, optional, tag = "15")]
+    pub reuse_name: ::core::option::Option<bool>,
 }
 /// Values of `--zone`.
 #[non_exhaustive]
@@ -2772,13 +2782,14 @@ pub struct KeyspaceRestoreRequest {
 pub struct KeyspaceRestoreStart {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// The quota also limits the size of the file.
+    /// The quota also limits the size of the file. The zones default to those of the last keyspace that had the name.
     #[prost(message, optional, tag = "2")]
     pub settings: ::core::option::Option<KeyspaceSettings>,
     /// As in KeyspaceCreateRequest. Not used if the snapshot has authentication on.
     #[prost(string, tag = "3")]
     pub root_password: ::prost::alloc::string::String,
     /// How many revisions to skip ahead of the snapshot. If nonzero, all earlier revisions count as compacted.
+    /// 2^63 derives the new revision from the member's clock, so that it exceeds those of every earlier restore.
     #[prost(uint64, tag = "4")]
     pub revision_bump: u64,
     /// Accepts a file whose trailing SHA-256 is missing or wrong.
@@ -3203,7 +3214,7 @@ pub mod keyspaces_client {
                 .insert(GrpcMethod::new("quorate.v1.Keyspaces", "KeyspaceUpdate"));
             self.inner.unary(req, path, codec).await
         }
-        /// Moves a keyspace to the trash, from where `Recovery.KeyspaceUndelete` brings it back. Its name is free at once.
+        /// Moves a keyspace to the trash, from where `Recovery.KeyspaceUndelete` brings it back.
         pub async fn keyspace_delete(
             &mut self,
             request: impl tonic::IntoRequest<super::KeyspaceDeleteRequest>,
@@ -3325,7 +3336,7 @@ pub mod keyspaces_server {
             tonic::Response<super::KeyspaceUpdateResponse>,
             tonic::Status,
         >;
-        /// Moves a keyspace to the trash, from where `Recovery.KeyspaceUndelete` brings it back. Its name is free at once.
+        /// Moves a keyspace to the trash, from where `Recovery.KeyspaceUndelete` brings it back.
         async fn keyspace_delete(
             &self,
             request: tonic::Request<super::KeyspaceDeleteRequest>,

@@ -7,6 +7,7 @@ use crate::quorate_v1::{KeyspaceSettings, ZoneList};
 /// A name must be a DNS label, so that a TLS server name can select it.
 pub const KEYSPACE_NAME_BYTES_MAX: usize = 63;
 pub const KEYSPACES_MAX: usize = 4096;
+pub const REPLICAS_DEFAULT: u32 = 3;
 pub const REPLICAS_MAX: u32 = 7;
 pub const WEIGHT_MAX: u32 = 1000;
 pub const ZONES_MAX: usize = 32;
@@ -16,13 +17,19 @@ pub const QUOTA_BYTES_MIN: u64 = 1 << 20;
 /// About 136 years, or more revisions than any keyspace keeps.
 pub const RETENTION_MAX: u64 = u32::MAX as u64;
 pub const URL_BYTES_MAX: usize = 2048;
+/// The `revision_bump` of a restore that derives its revision from the member's clock.
+pub const BUMP_BY_CLOCK: u64 = 1 << 63;
 
-/// Takes every field of the message, with what its absence means. A field that is missing here does not compile.
+/// Takes every setting in the message, with what its absence means. A field that is missing here does not compile.
 macro_rules! settings {
     ($($field:ident = $default:expr,)*) => {
         /// Gives every absent setting its default.
         pub fn with_defaults(settings: KeyspaceSettings) -> KeyspaceSettings {
-            KeyspaceSettings { $($field: settings.$field.or(Some($default)),)* }
+            KeyspaceSettings {
+                $($field: settings.$field.or(Some($default)),)*
+                has_chosen_replicas: None,
+                reuse_name: None,
+            }
         }
 
         /// Applies the fields that `update` has. The result leaves out every setting that is zero, empty or its default.
@@ -32,7 +39,13 @@ macro_rules! settings {
                 old.retention_seconds = None;
                 old.retention_revisions = None;
             }
-            KeyspaceSettings { $($field: update.$field.or(old.$field).filter(|value| is_chosen(value, $default)),)* }
+            let has_few_replicas = update.replicas.or(old.replicas).is_some_and(|count| count < REPLICAS_DEFAULT);
+            let has_chosen_replicas = if update.replicas.is_some() { Some(true) } else { old.has_chosen_replicas };
+            KeyspaceSettings {
+                $($field: update.$field.or(old.$field).filter(|value| is_chosen(value, $default)),)*
+                has_chosen_replicas: has_chosen_replicas.filter(|_| has_few_replicas),
+                reuse_name: None,
+            }
         }
     };
 }

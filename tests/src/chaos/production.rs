@@ -70,7 +70,9 @@ pub async fn start_secured(mut spec: ClusterSpec, flags: impl Fn(&Path) -> Vec<S
 pub async fn create_keyspace(quorate: &Quorate, cluster: &Cluster, name: &str) -> Result<Client> {
     let replicas = format!("--replicas={}", cluster.len());
     let timeout = format!("--command-timeout={}s", WAIT_TIMEOUT.as_secs());
-    let output = as_root(quorate, cluster, 0).args(["keyspace", "create", name, &replicas, &timeout]).output()?;
+    let output = as_root(quorate, cluster, 0)
+        .args(["keyspace", "create", name, "--reuse-name", &replicas, &timeout])
+        .output()?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let client = Target::new(&cluster.endpoints()).named(name).client(0, WAIT_TIMEOUT);
     try_eventually("a first write", async || client.put("first", "1").await).await?;

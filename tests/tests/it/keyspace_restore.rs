@@ -7,9 +7,12 @@ use quorate_client::{
 };
 use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
 use quorate_tests::cluster::{Cluster, ClusterSpec};
+use quorate_tests::engines::Engines;
 use quorate_tests::quorate::Quorate;
+use serde_json::json;
 
 use crate::keyspace_cli::Cli;
+use crate::old_data;
 
 /// More than a member buffers before it relays an upload.
 const LARGE_BYTES: usize = 1_200_000;
@@ -257,6 +260,83 @@ async fn a_second_restore_of_one_file_reuses_no_revision_or_term() {
         assert!(term > seen_term, "{name} is in term {term}, after {seen_term}");
         (seen, seen_term) = (written, term);
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_rust_client_advances_the_revision_of_each_restore() {
+    let Some((cluster, cli)) = start(ClusterSpec::new(1)).await else { return };
+    let snapshot = std::fs::read(save(&cluster, &cli, "")).unwrap();
+    let admin = connect(&cluster, 0, "default").await;
+    let restore = async |name, options| {
+        admin.keyspace_restore(name, options, snapshot.as_slice()).await.unwrap().keyspace.unwrap().revision
+    };
+    let kept = restore("kept", RestoreOptions::new().bump_revision(0)).await;
+    let first = restore("first", RestoreOptions::new()).await;
+    let second = restore("second", RestoreOptions::new()).await;
+    assert!(kept == 1 && kept < first && first < second, "{kept}, {first}, {second}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_keyspaces_own_backup_brings_back_its_zones() {
+    let zones = ["us", "eu"].map(String::from).into();
+    let Some((cluster, cli)) = start(ClusterSpec { zones, ..ClusterSpec::new(2) }).await else { return };
+    let archive = cluster.dir().join("archive");
+    let url = format!("file://{}", archive.display());
+    cli.run(&format!("keyspace create a --zones eu --replicas 1 --backup-url {url}"));
+    eventually("a base", async || cli.quorate.run(&["backup", "verify", &url])).await;
+
+    let settings = &cli.json(&format!("keyspace restore b {url}"))["settings"];
+    assert_eq!((&settings["zones"], &settings["replicas"]), (&json!(["eu"]), &json!(1)));
+    assert_eq!(keyspace_files(&cluster, 0), [] as [PathBuf; 0]);
+
+    let record = files_under(&archive).into_iter().find(|path| path.parent().unwrap().ends_with("placement"));
+    std::fs::write(record.unwrap(), "damaged").unwrap();
+    cli.fails(&format!("keyspace restore c {url}"), "give them with --zones");
+    assert_eq!(cli.json(&format!("keyspace restore c {url} --zones="))["settings"]["zones"], json!([]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_snapshot_gets_the_zones_that_its_name_last_had() {
+    let Some((cluster, cli)) = start(ClusterSpec::new(1).flag("--zone=eu")).await else { return };
+    cli.run("keyspace create a --zones eu");
+    let file = save(&cluster, &cli, "--keyspace a");
+    cli.run("keyspace delete a --purge --yes");
+    assert_eq!(cli.json(&format!("keyspace restore a {file}"))["settings"]["zones"], json!(["eu"]));
+}
+
+const FIXTURE: &str = "zones-1";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_first_format_of_recorded_zones_is_read() {
+    let Some(quorate) = Quorate::find() else { return };
+    let prepare = |cluster: &Cluster, member: usize| old_data::unpack(FIXTURE, &cluster.data_dir(member));
+    let spec = old_data::spec(FIXTURE, Engines::Redb).flag("--zone=eu");
+    let Some(cluster) = Cluster::start_on(spec, prepare).await else { return };
+    let cli = Cli { quorate, endpoint: cluster.endpoint(0) };
+    let archive = format!("file://{}/archive", cluster.data_dir(0).display());
+    let file = save(&cluster, &cli, "--keyspace default");
+    for arguments in [format!("copy {archive}"), format!("gone {file}")] {
+        assert_eq!(cli.json(&format!("keyspace restore {arguments}"))["settings"]["zones"], json!(["eu"]));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "writes the fixture if it is missing"]
+async fn write_the_fixture() {
+    let fixture = old_data::file(FIXTURE, "tar.gz");
+    if fixture.exists() {
+        return;
+    }
+    let Some((mut cluster, cli)) = start(old_data::spec(FIXTURE, Engines::Redb).flag("--zone=eu")).await else {
+        return;
+    };
+    let dir = cluster.data_dir(0).display().to_string();
+    let url = format!("file://{dir}/archive");
+    cli.run(&format!("keyspace create gone --zones eu --backup-url {url}"));
+    eventually("a base", async || cli.quorate.run(&["backup", "verify", &url])).await;
+    cli.run("keyspace delete gone --purge --yes");
+    cluster.terminate(0).await;
+    old_data::tar(&["-czSf", &fixture.to_string_lossy(), "--owner=0", "--group=0", "-C", &dir, "."]);
 }
 
 mod slow {

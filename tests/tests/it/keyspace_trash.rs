@@ -191,6 +191,35 @@ async fn the_first_format_of_a_deleted_keyspace_can_be_undeleted() {
     cli.fails("keyspace delete guarded --yes", "is protected");
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_name_that_certificates_open_does_not_pass_to_another_keyspace() {
+    let Some(site) = Site::start(ClusterSpec::new(1)).await else { return };
+    site.create("a", "first").await;
+    site.create("b", "second").await;
+    site.run("keyspace delete a --purge --yes");
+    site.run("keyspace delete b --yes");
+
+    site.fails("keyspace create a", "--reuse-name");
+    site.fails("keyspace undelete b --as a", "--reuse-name");
+    let archive = format!("file://{}/archive --encryption-key-file=master.key", site.cluster.dir().display());
+    let restore = format!("keyspace restore a {archive} --from-keyspace default");
+    eventually("a refusal", async || text(site.output(None, &restore), false).contains("--reuse-name")).await;
+    site.run("keyspace undelete b --as a --reuse-name");
+    assert_eq!(site.value("a"), "second");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_certificate_stays_valid_when_its_keyspace_returns() {
+    let Some(site) = Site::start(ClusterSpec::new(1)).await else { return };
+    site.create("a", "kept").await;
+    site.run_in("a", "snapshot save a.db --encryption-key-file=master.key");
+    for comeback in ["keyspace undelete a", "keyspace restore a a.db --encryption-key-file=master.key"] {
+        site.run("keyspace delete a --yes");
+        site.run(comeback);
+        assert_eq!(site.value("a"), "kept");
+    }
+}
+
 mod slow {
     use super::*;
 

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt};
-use quorate_client::{Client, ConnectOptions, Error, GetOptions, KeyspaceOptions, WatchOptions};
+use quorate_client::{Client, ConnectOptions, Error, GetOptions, KeyspaceOptions, UndeleteOptions, WatchOptions};
 use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
 use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::http;
@@ -176,6 +176,33 @@ async fn a_drain_and_a_dead_member_lose_no_write_and_no_event() {
     }
     assert!(events.iter().map(|(revision, _)| *revision).eq(2..2 + events.len() as i64), "a gap: {events:?}");
     assert!(!acknowledged.is_empty() && acknowledged.iter().all(|write| events.contains(write)));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_keyspace_from_the_first_member_gets_three_replicas_unless_one_was_chosen() {
+    let Some(quorate) = Quorate::find() else { return };
+    let Some(mut cluster) = Cluster::start(ClusterSpec::new(1)).await else { return };
+    let endpoints = cluster.endpoints();
+    let admin = connect(&endpoints, "default").await;
+    admin.keyspace_create("chosen", KeyspaceOptions::new().replicas(1), None).await.expect("a keyspace");
+    for name in ["usual", "undeleted"] {
+        admin.keyspace_create(name, KeyspaceOptions::new(), None).await.expect("a keyspace");
+    }
+    admin.keyspace_delete("undeleted").await.expect("a deletion");
+    admin.keyspace_undelete("undeleted", UndeleteOptions::new()).await.expect("an undelete");
+
+    for _ in 0..2 {
+        let new = cluster.prepare_member();
+        let (name, url) = (format!("m{new}"), cluster.peer_url(new));
+        let add = ["--endpoints", &endpoints[0], "--command-timeout=60s", "member", "add", &name, "--peer-urls", &url];
+        eventually("the cluster to accept a member", async || quorate.run(&add)).await;
+        cluster.restart(new);
+        cluster.wait_member_serving(new).await;
+    }
+    for name in ["usual", "undeleted"] {
+        eventually("three replicas", async || holders(&admin, name).await.len() == 3).await;
+    }
+    assert_eq!(admin.keyspace_status("chosen").await.expect("a status").settings.expect("settings").replicas, Some(1));
 }
 
 mod slow {

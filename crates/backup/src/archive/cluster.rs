@@ -1,6 +1,6 @@
 //! Restores a whole cluster: the default keyspace, and then every named keyspace that existed at the same moment.
 
-use super::plan::{Plan, trim};
+use super::plan::{Plan, last_point_before_wrong_clock, trim};
 use super::replay::{Replayed, Replayer};
 use super::selection::{Choice, Selected, choose_from_earlier, select};
 use super::summary::{Point, system_time};
@@ -203,6 +203,10 @@ impl Plan {
             };
             let outcome = match choice {
                 Choice::Restore { track, span, ends_early } => {
+                    // With a revision, the user has already given up on the clock.
+                    if let Some(point) = last_point_before_wrong_clock(&span, self.replayer.target()) {
+                        return Err(wrong_clock(target, point).in_keyspace(&name));
+                    }
                     let replayer = Replayer::restoring(location, track, trim(span, target), target);
                     replays.push(KeyspaceReplay { name, settings, replayer, ends_early });
                     continue;
@@ -217,6 +221,14 @@ impl Plan {
         self.check_skipped(&outcomes)?;
         Ok((replays, outcomes))
     }
+}
+
+fn wrong_clock(target: Target, last_certain: Point) -> BackupError {
+    BackupError::Target(format!(
+        "the leader's clock was wrong around {target}, so it is not known which writes after {} came before it; choose \
+         another time, or leave those writes out by giving a revision of the default keyspace with --to-revision",
+        last_certain.rfc3339()
+    ))
 }
 
 pub(super) fn not_covered(name: &str, settings: &[u8]) -> String {

@@ -3,7 +3,7 @@
 use super::choice::{ONLY_RETIRED, choose, is_eligible, may_be_drill, replaces};
 use super::keyspaces::{Keyspaces, Known};
 use super::listing::Archive;
-use super::plan::Plan;
+use super::plan::{Plan, check_clock};
 use super::selection::{Choice, choose_span, select};
 use super::summary::{Point, Timeline, Window};
 use super::target::Target;
@@ -36,7 +36,8 @@ impl Archive {
     /// The latest write of a deleted keyspace is its last one. See also [`Plan::ends_early`].
     ///
     /// # Errors
-    /// [`BackupError::Target`] if no keyspace with this name holds the point, or several do; [`BackupError::Missing`].
+    /// [`BackupError::Target`] if no keyspace with this name holds the point, several do, or the leader's clock was
+    /// wrong around it; [`BackupError::Missing`].
     pub fn plan_keyspace(&self, name: &str, target: Target) -> Result<Plan> {
         if name == quorate_node::DEFAULT_KEYSPACE {
             return self.plan(target);
@@ -90,6 +91,7 @@ impl Archive {
             Some(Candidate { timeline, track, span, ends_early })
                 if candidates.is_empty() && !may_be_drill(&self.catalogs, timeline) =>
             {
+                check_clock(&span, target)?;
                 let is_superseded =
                     target == Target::Latest && preferred.is_some_and(|it| it != timeline.home.timeline());
                 let ends_early = ends_early.or(is_superseded.then(|| Window::new(&span).end));

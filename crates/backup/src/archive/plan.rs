@@ -40,14 +40,7 @@ impl Plan {
     ) -> Result<Self> {
         let (catalog, span) = choose(catalogs, target)
             .map_err(|reason| BackupError::Target(format!("{target} {reason}:{}", describe_timelines(catalogs))))?;
-        if let Some(point) = last_point_before_wrong_clock(&span, target) {
-            return Err(BackupError::Target(format!(
-                "the leader's clock was wrong around {target}, so it is not known which writes after {} (revision {}) \
-                 came before it; choose another time, or use --to-revision",
-                point.rfc3339(),
-                point.revision
-            )));
-        }
+        check_clock(&span, target)?;
         let is_last = span.end_index >= catalog.end_index();
         let end = if is_last { Target::Latest } else { Target::Time(Window::new(&span).end.time) };
         let earlier = catalogs.iter().zip(keyspaces).rev().filter(|(other, _)| catalog.succeeds(other));
@@ -117,6 +110,17 @@ impl Plan {
     ) -> Result<Restored> {
         Ok(self.restore_cluster(config, keyring, revision_bump, env, progress).await?.member)
     }
+}
+
+/// Fails if it is not known which writes came before the target.
+pub(super) fn check_clock(span: &Span, target: Target) -> Result<()> {
+    let Some(point) = last_point_before_wrong_clock(span, target) else { return Ok(()) };
+    Err(BackupError::Target(format!(
+        "the leader's clock was wrong around {target}, so it is not known which writes after {} (revision {}) came \
+         before it; choose another time, or use --to-revision",
+        point.rfc3339(),
+        point.revision
+    )))
 }
 
 /// If the writes around the target have times that cannot be trusted, returns the last point before them.

@@ -11,9 +11,11 @@ use crate::error::Result;
 use crate::format::{
     Cause, FrameWriter, Head, Home, Member, Name, Segment, TimelineId, encode_entries, entry_hash, entry_time_ms,
 };
+use crate::placement;
 use crate::times::SKEW_MS;
 use bytes::Bytes;
 use quorate_core::Revision;
+use quorate_node::KeyspaceSettings;
 use quorate_node::archive::{ArchiveSource, CommittedEntry};
 use std::convert::Infallible;
 use std::time::Duration;
@@ -36,6 +38,8 @@ pub(super) struct LogWriter<'a> {
     uploads_since_head: Option<u32>,
     /// Announces the timeline after a leader change and after a gap, when it may need a base.
     started: watch::Sender<Option<TimelineId>>,
+    /// The keyspace's placement, once the timeline is known to have it.
+    placement: Option<KeyspaceSettings>,
 }
 
 /// What one upload has to do.
@@ -57,7 +61,7 @@ pub(super) struct Encoded {
 
 impl<'a> LogWriter<'a> {
     pub(super) fn new(context: &'a Context, started: watch::Sender<Option<TimelineId>>) -> Self {
-        Self { context, tail: None, uploads_since_head: None, started }
+        Self { context, tail: None, uploads_since_head: None, started, placement: None }
     }
 
     pub(super) async fn run(&mut self) -> Infallible {
@@ -92,6 +96,7 @@ impl<'a> LogWriter<'a> {
         *self.context.expected.lock() = tail.as_ref().map(Tail::expected);
         self.started.send_replace(tail.as_ref().and_then(|tail| tail.segment.map(|_| tail.timeline)));
         self.uploads_since_head = None;
+        self.placement = None;
         self.tail = tail;
     }
 
@@ -155,7 +160,20 @@ impl<'a> LogWriter<'a> {
         if !is_idle || is_head_due {
             self.check_tip(is_head_due).await?;
         }
+        self.record_placement().await?;
         self.append(Round { time_ms, is_idle, is_head_due, is_last }).await
+    }
+
+    /// Precedes the segments, so that no data can be restored without its zones.
+    async fn record_placement(&mut self) -> Result<()> {
+        let context = self.context;
+        let Some(tail) = self.tail.as_ref().filter(|_| !context.is_cluster()) else { return Ok(()) };
+        let current = placement::of(context.node.keyspace_settings());
+        if self.placement.as_ref() != Some(&current) {
+            placement::record(&context.location, tail.timeline, &current, now_ms()).await?;
+            self.placement = Some(current);
+        }
+        Ok(())
     }
 
     async fn append(&mut self, Round { time_ms, is_idle, is_head_due, is_last }: Round) -> Result<()> {

@@ -206,6 +206,29 @@ impl fmt::Display for IncludesKeyspaces {
     }
 }
 
+/// The zones to which a keyspace with a URL of its own is limited, and its number of replicas. The highest is current.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Placement {
+    pub number: u64,
+    /// Keeps the objects of two leaders apart.
+    pub time_ms: u64,
+}
+
+impl Name for Placement {
+    const DIRECTORY: &str = "placement";
+
+    fn from_fields(text: &str) -> Option<Self> {
+        let [number, time_ms] = fields(text)?;
+        Some(Self { number: number.parse().ok()?, time_ms: time(time_ms)? })
+    }
+}
+
+impl fmt::Display for Placement {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{}", self.number, self.time_ms)
+    }
+}
+
 pub(super) fn fields<const N: usize>(text: &str) -> Option<[&str; N]> {
     text.split('-').collect::<Vec<_>>().try_into().ok()
 }

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use quorate_proto::quorate_v1::KeyspaceStatus;
+use quorate_proto::quorate_v1::{KeyspaceSettings, KeyspaceStatus};
+use quorate_proto::settings::REPLICAS_DEFAULT;
 use quorate_proto::state::{Alarm, KeyspaceState};
 
 use super::evaluate::Evaluator;
@@ -54,6 +55,19 @@ impl Evaluator<'_> {
         self.keyspace_alarms(keyspaces);
         self.quotas(keyspaces);
         self.client_cas(keyspaces);
+        self.replica_counts(keyspaces);
+    }
+
+    /// Only a note, because version 0.4.0 did not record whether an operator chose the number.
+    fn replica_counts(&mut self, keyspaces: &[KeyspaceStatus]) {
+        let usual = REPLICAS_DEFAULT.min(self.observation.members.len() as u32);
+        let has_few =
+            |settings: &KeyspaceSettings| (1..usual).contains(&settings.replicas()) && !settings.has_chosen_replicas();
+        let named = keyspaces.iter().filter(|keyspace| keyspace.name != "default");
+        let affected: Vec<_> = named.filter(|keyspace| keyspace.settings.as_ref().is_some_and(has_few)).collect();
+        let remedy =
+            "Run `quorate keyspace update NAME --replicas NUMBER`, with a higher number or to confirm this one";
+        self.flag_keyspaces(Severity::Ok, Check::Keyspace, &affected, &format!("fewer than {usual} replicas"), remedy);
     }
 
     /// The members' own reports cover the default keyspace.

@@ -262,6 +262,23 @@ fn named_keyspaces_are_summarized_by_state() {
 }
 
 #[test]
+fn few_replicas_that_may_not_be_chosen_are_noted() {
+    let keyspaces =
+        [("old", 1, None), ("chosen", 1, Some(true)), ("usual", 3, None)].map(|(name, count, is_chosen)| {
+            let mut keyspace = KeyspaceStatus::default();
+            keyspace.name = name.into();
+            let settings = keyspace.settings.get_or_insert_default();
+            settings.replicas = Some(count);
+            settings.has_chosen_replicas = is_chosen;
+            keyspace
+        });
+    let findings =
+        evaluate(&Observation { keyspaces: Ok(keyspaces.into()), ..healthy() }, &Thresholds::default()).findings;
+    let findings: Vec<_> = findings.iter().map(|it| format!("{} {}", it.severity, it.message)).collect();
+    assert_eq!(findings, ["OK keyspace old has fewer than 3 replicas"]);
+}
+
+#[test]
 fn a_cluster_with_a_backup_reports_keyspaces_that_lack_one_or_are_behind() {
     let keyspaces = [("a", Some(0)), ("b", None), ("c", Some(901_000))].map(|(name, lag_millis)| {
         let mut leader = ReplicaStatus::default();

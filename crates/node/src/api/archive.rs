@@ -66,6 +66,12 @@ pub fn decode_settings(settings: &[u8]) -> Option<KeyspaceSettings> {
     KeyspaceSettings::decode(settings).ok()
 }
 
+/// The opposite of [`decode_settings`].
+#[doc(hidden)]
+pub fn encode_settings(settings: &KeyspaceSettings) -> Vec<u8> {
+    settings.encode_to_vec()
+}
+
 /// How much of the log is applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]

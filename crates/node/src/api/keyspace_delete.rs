@@ -17,7 +17,7 @@ fn deletion(name: &str, purge: bool) -> KeyspaceDeleteRequest {
 }
 
 impl Node {
-    /// Moves a keyspace to the trash for [a while](crate::NodeOptions::trash_retention), and frees its name. The handles
+    /// Moves a keyspace to the trash for [a while](crate::NodeOptions::trash_retention). The handles
     /// to it then fail with [`Error::Stopped`](crate::Error::Stopped). If it has a continuous backup, this first pauses
     /// its writes, and waits up to three seconds for the backup to catch up.
     ///

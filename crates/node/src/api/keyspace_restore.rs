@@ -1,26 +1,43 @@
 //! Restores a snapshot file into a new keyspace of the running cluster.
 
 use crate::api::Node;
+use crate::common::revision_clock::revision_at;
 use crate::fleet::{KeyspaceError, Relay};
 use quorate_core::auth::PasswordHash;
 use quorate_proto::fleet_v1::UploadBegin;
 use quorate_proto::quorate_v1::{KeyspaceDeleteRequest, KeyspaceSettings, KeyspaceStatus};
+use quorate_proto::settings::BUMP_BY_CLOCK;
+use quorate_storage::bump_to;
+use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 const READ_BYTES: usize = 256 << 10;
 
 /// Parameters of [`Node::restore_keyspace`].
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct KeyspaceRestore {
-    /// As for [`Node::create_keyspace`]. The quota also limits the size of the file.
+    /// As for [`Node::create_keyspace`]. The quota also limits the size of the file. The zones default to those of the
+    /// last keyspace that had the name.
     pub settings: KeyspaceSettings,
     /// Turns authentication on, unless the snapshot has it on. Otherwise required if the default keyspace has it on.
     pub root_password: Option<PasswordHash>,
     /// How many revisions to skip ahead of the snapshot. If nonzero, all earlier revisions count as compacted.
+    /// The default derives the new revision from the clock, so that it exceeds every one that clients have seen.
     pub revision_bump: u64,
     /// Accepts a file whose trailing SHA-256 is missing or wrong. Embedded checksums are still verified.
     pub skip_hash_check: bool,
+}
+
+impl Default for KeyspaceRestore {
+    fn default() -> Self {
+        Self {
+            settings: KeyspaceSettings::default(),
+            root_password: None,
+            revision_bump: BUMP_BY_CLOCK,
+            skip_hash_check: false,
+        }
+    }
 }
 
 /// The keyspace that a migration's restore takes the place of, and the revision at which it must still be.
@@ -51,7 +68,7 @@ pub struct KeyspaceUpload {
 }
 
 impl Node {
-    /// Creates a keyspace from an unencrypted snapshot file of Quorate or etcd, with its history, leases, users and
+    /// Creates a keyspace from an unencrypted snapshot file of Quorate or etcd, with its leases, users and
     /// roles. Returns once a quorum of its replicas holds the data and it serves requests.
     ///
     /// ```no_run
@@ -117,6 +134,11 @@ impl Node {
         self.check_manager()?;
         self.default.check_not_lost().await?;
         let KeyspaceRestore { settings, root_password, revision_bump, skip_hash_check } = restore;
+        let revision_bump = if revision_bump == BUMP_BY_CLOCK {
+            bump_to(revision_at(Duration::from_millis(self.running().env.wall_clock_ms())))
+        } else {
+            revision_bump
+        };
         let request = UploadBegin {
             name: name.to_owned(),
             settings: Some(settings),

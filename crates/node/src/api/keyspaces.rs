@@ -328,6 +328,13 @@ impl Node {
         self.fleet().catalog().ok()?.find(keyspace)?.settings.as_ref()?.client_ca.clone()
     }
 
+    /// Notes that client certificates name users on this member, so that a deleted keyspace's name must not pass to
+    /// another tenant. Only the server calls it.
+    #[doc(hidden)]
+    pub fn note_client_cert_auth(&self) {
+        self.fleet().reporter.has_client_cert_auth.store(true, std::sync::atomic::Ordering::Relaxed);
+    }
+
     /// Counts a client's request if the keyspace's rate limit allows it now, and returns whether it does. Only the server
     /// calls it.
     #[doc(hidden)]

@@ -7,6 +7,7 @@ use quorate_proto::fleet_v1::{TrashRestore, UploadBegin};
 use quorate_proto::quorate_v1::{
     KeyspaceStatus, RecoverRequest, RecoverResponse, TrashListResponse, TrashPurgeResponse,
 };
+use quorate_proto::settings::BUMP_BY_CLOCK;
 
 impl Node {
     /// Brings back every keyspace that has lost its quorum, from the most recent replica that responds, and waits until
@@ -62,7 +63,8 @@ impl Node {
         Ok(self.running().recovery.trash.list().await?)
     }
 
-    /// Creates the keyspace `name` from an entry, which stays in the trash.
+    /// Creates the keyspace `name` from an entry, which stays in the trash. By default, it keeps the entry's revision
+    /// and history, and has the zones of the entry's keyspace.
     ///
     /// # Errors
     /// As [`Node::restore_keyspace`]; [`KeyspaceError::Invalid`] if no member that responds has the entry.
@@ -79,7 +81,7 @@ impl Node {
             upload: Some(UploadBegin {
                 name: name.to_owned(),
                 settings: Some(settings),
-                revision_bump,
+                revision_bump: if revision_bump == BUMP_BY_CLOCK { 0 } else { revision_bump },
                 skip_hash_check,
                 ..UploadBegin::default()
             }),

@@ -6,7 +6,7 @@ use crate::common::keyspace_kind::KeyspaceKind;
 use bytes::Bytes;
 use prost::Message;
 use quorate_proto::fleet_v1::{
-    CatalogChange, CatalogHeader, IdRange, KeyspaceRecord, Replica, ReplicaState, Row, Tombstone,
+    CatalogChange, CatalogHeader, FormerKeyspace, IdRange, KeyspaceRecord, Replica, ReplicaState, Row, Tombstone,
 };
 use quorate_proto::quorum::{Loss, Vote, Votes};
 use quorate_storage::{CatalogRows, Store};
@@ -23,6 +23,9 @@ const SKIPPED_IDS_SPREAD: u64 = 1 << 22;
 
 /// Beyond this size, the oldest tombstones expire early. Every change of the header writes them all to the log.
 const TOMBSTONE_BYTES_MAX: usize = 512 << 10;
+
+/// The same for the names of deleted keyspaces. It is enough for 10,000 names of 20 characters.
+const FORMER_BYTES_MAX: usize = 256 << 10;
 
 /// Whether the store's catalog lists a named keyspace. Does not decode it.
 pub(crate) fn has_keyspaces(store: &Store) -> bool {
@@ -136,6 +139,14 @@ impl Catalog {
         self.deleted().find(|deleted| record.restore.is_some() && deleted.tombstone.successor_id == record.id)
     }
 
+    /// If a deleted keyspace had this name, the zones to which the last such one was limited.
+    pub fn former_zones(&self, name: &str) -> Option<&[String]> {
+        let remembered = self.header.former_keyspaces.iter().find(|former| former.name == name);
+        // Version 0.4.0 leaves only a tombstone.
+        let in_trash = || self.deleted().rfind(|deleted| deleted.record.name == name);
+        remembered.map(|former| &former.zones[..]).or_else(|| Some(zones_of(in_trash()?.record)))
+    }
+
     /// Whether a keyspace was deleted and has left the trash. That is permanent, so any member's copy can tell.
     pub fn has_purged(&self, id: u32) -> bool {
         self.has_allocated(id) && self.get(id).is_none() && self.get_deleted(id).is_none()
@@ -225,6 +236,11 @@ pub(crate) fn votes(record: &KeyspaceRecord, is_up: impl Fn(&Replica) -> bool) -
     record.replicas.iter().map(vote).collect()
 }
 
+/// The zones that a keyspace is restricted to. Empty if it is not restricted.
+pub(crate) fn zones_of(record: &KeyspaceRecord) -> &[String] {
+    record.settings.as_ref().and_then(|settings| settings.zones.as_ref()).map_or(&[], |zones| &zones.names)
+}
+
 fn is_tombstone_of(tombstone: &Tombstone, id: u32) -> bool {
     tombstone.record.as_ref().is_some_and(|record| record.id == id)
 }
@@ -298,6 +314,17 @@ impl<'a> CatalogEdit<'a> {
         while tombstones.iter().map(Message::encoded_len).sum::<usize>() > TOMBSTONE_BYTES_MAX {
             let keyspace = tombstones.remove(0).record.unwrap_or_default().name;
             tracing::warn!(keyspace, "the trash has too many deleted keyspaces; purging the oldest");
+        }
+    }
+
+    /// Records that a deleted keyspace had this name and these zones.
+    pub fn remember(&mut self, name: &str, zones: &[String]) {
+        let former = &mut self.header.former_keyspaces;
+        former.retain(|former| former.name != name);
+        former.push(FormerKeyspace { name: name.to_owned(), zones: zones.to_vec() });
+        while former.iter().map(Message::encoded_len).sum::<usize>() > FORMER_BYTES_MAX {
+            let keyspace = former.remove(0).name;
+            tracing::warn!(keyspace, "too many keyspaces were deleted; forgetting the oldest name");
         }
     }
 
@@ -391,6 +418,17 @@ mod tests {
             }
         });
         assert_eq!(catalog.deleted().map(|deleted| deleted.record.id).collect::<Vec<_>>(), [2, 3]);
+    }
+
+    #[test]
+    fn the_oldest_former_names_make_room_for_new_ones() {
+        let zones = ["z".repeat(FORMER_BYTES_MAX / 3)];
+        let catalog = Catalog::default().edited(|edit| {
+            for name in ["a", "b", "a", "c"] {
+                edit.remember(name, &zones);
+            }
+        });
+        assert_eq!(["a", "b", "c"].map(|name| catalog.former_zones(name).is_some()), [true, false, true]);
     }
 
     #[test]

@@ -139,9 +139,10 @@ impl Fleet {
             replicas: replicas.clone(),
             storage: storage.clone(),
             slow_disk: Arc::default(),
+            has_client_cert_auth: AtomicBool::new(false),
             strangers: strangers.clone(),
         });
-        let surveyor = Arc::new(Surveyor { cluster: cluster.clone(), reporter: reporter.clone() });
+        let surveyor = Arc::new(Surveyor::new(cluster.clone(), reporter.clone()));
         let retirement = Arc::new(Retirement {
             replicas: replicas.clone(),
             storage: storage.clone(),
@@ -186,6 +187,7 @@ impl Fleet {
                 env,
                 cluster_id: default.cluster_id,
                 catalog: catalog.clone(),
+                surveyor: surveyor.clone(),
                 trash: trash.clone(),
             },
             forwarded_calls: ForwardedCalls::new(member, config.waiting_max),

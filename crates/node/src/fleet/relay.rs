@@ -1,7 +1,7 @@
 //! Drives a restore from the member that the client calls. The data only passes through this member's memory, unless
 //! it is the one chosen for the first replica.
 
-use super::admin::checks::{check_available, check_undeletable, new_record};
+use super::admin::checks::{check_available, check_name_is_new, check_undeletable, new_record};
 use super::error::KeyspaceError;
 use super::placement::loads::Loads;
 use super::survey::{Condition, Survey};
@@ -15,6 +15,7 @@ use quorate_core::MemberId;
 use quorate_proto::fleet_v1::request::Kind;
 use quorate_proto::fleet_v1::upload::Step;
 use quorate_proto::fleet_v1::{self as pb, Create, KeyspaceRecord, UploadBegin, UploadState};
+use quorate_proto::settings::zone_list;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -88,11 +89,21 @@ async fn admit(fleet: &Fleet, request: &UploadBegin) -> Result<Admitted, Keyspac
     fleet.cluster().linearize().await?;
     let catalog = fleet.catalog()?;
     let survey = fleet.surveyor.survey_members().await?;
-    fleet.keyspaces.check_members_allow(&request.settings.clone().unwrap_or_default()).await?;
-    let record = new_record(request.name.clone(), request.settings.clone(), &survey)?;
+    let mut given = request.settings.clone().unwrap_or_default();
+    fleet.keyspaces.check_members_allow(&given).await?;
+    let may_reuse_name = given.reuse_name.unwrap_or(true);
+    // A snapshot does not record the zones to which its data was limited.
+    let brings_settings = request.undeletes.is_some() || catalog.find(&request.name).is_some();
+    if given.zones.is_none() && !brings_settings {
+        given.zones = catalog.former_zones(&request.name).map(|zones| zone_list(zones.to_vec()));
+    }
+    let record = new_record(request.name.clone(), given, request.undeletes.is_some(), &survey)?;
     // A migration may free the name once its upload is complete.
     if !request.is_migration || catalog.find(&record.name).is_none() {
         check_available(&record.name, &catalog, &survey)?;
+    }
+    if !may_reuse_name {
+        check_name_is_new(&record.name, &catalog, &survey)?;
     }
     let founders = placement::founders(&record, &catalog, &survey, &Loads::of(&catalog, &survey));
     request.undeletes.map_or(Ok(()), |id| check_undeletable(&catalog, id))?;

@@ -4,13 +4,13 @@ use super::error::KeyspaceError;
 use quorate_proto::fleet_v1::KeyspaceRecord;
 use quorate_proto::quorate_v1::KeyspaceSettings;
 use quorate_proto::settings::{
-    self, QUOTA_BYTES_MIN, REPLICAS_MAX, RETENTION_MAX, URL_BYTES_MAX, WEIGHT_MAX, ZONE_BYTES_MAX, ZONES_MAX,
+    self, QUOTA_BYTES_MIN, REPLICAS_DEFAULT, REPLICAS_MAX, RETENTION_MAX, URL_BYTES_MAX, WEIGHT_MAX, ZONE_BYTES_MAX,
+    ZONES_MAX,
 };
 
+pub(crate) use crate::cluster::catalog::zones_of as zones;
 pub use crate::common::keyspace_kind::DEFAULT_KEYSPACE;
 pub(super) use quorate_proto::settings::KEYSPACES_MAX;
-
-const REPLICAS_DEFAULT: usize = 3;
 
 pub(crate) fn invalid<T>(text: impl Into<String>) -> Result<T, KeyspaceError> {
     Err(KeyspaceError::Invalid(text.into()))
@@ -27,7 +27,8 @@ pub fn check_name(name: &str) -> Result<(), KeyspaceError> {
 /// The settings of a keyspace that specifies none, in a cluster of this size.
 pub(super) fn defaults(members: usize) -> KeyspaceSettings {
     let mut settings = KeyspaceSettings::default();
-    settings.replicas = Some(members.min(REPLICAS_DEFAULT) as u32);
+    settings.replicas = Some(REPLICAS_DEFAULT.min(members as u32));
+    settings.has_chosen_replicas = Some(false);
     settings
 }
 
@@ -102,9 +103,12 @@ pub(crate) fn replicas_wanted(record: &KeyspaceRecord) -> usize {
     record.settings.as_ref().map_or(0, KeyspaceSettings::replicas) as usize
 }
 
-/// The zones that a keyspace is restricted to. Empty if it is not restricted.
-pub(super) fn zones(record: &KeyspaceRecord) -> &[String] {
-    record.settings.as_ref().and_then(|settings| settings.zones.as_ref()).map_or(&[], |zones| &zones.names)
+/// The record with the default number of replicas, if it has fewer only because the cluster was small at its creation.
+pub(crate) fn grown(record: &KeyspaceRecord) -> Option<KeyspaceRecord> {
+    let mut settings = record.settings.as_ref().filter(|settings| settings.has_chosen_replicas == Some(false))?.clone();
+    settings.replicas = Some(REPLICAS_DEFAULT);
+    settings.has_chosen_replicas = None;
+    Some(KeyspaceRecord { settings: Some(settings), ..record.clone() })
 }
 
 /// Whether the server's `--backup-url` covers the keyspace. That store may be outside the zones of a restricted one.

@@ -52,7 +52,7 @@ async fn send(fleet: &Fleet, record: &KeyspaceRecord, step: Step, survey: &Surve
     let (action, replica) = match step {
         Step::Group(action, replica) => (action, Some(replica)),
         Step::Release(_) => (GroupAction::Confirm, None),
-        Step::Open | Step::Add { .. } | Step::Adopt(_) | Step::SetState(..) => {
+        Step::Open | Step::Grow | Step::Add { .. } | Step::Adopt(_) | Step::SetState(..) => {
             log(record, step, survey);
             return Some((record.id, step));
         }
@@ -89,6 +89,7 @@ fn log(record: &KeyspaceRecord, step: Step, survey: &Survey) {
                 "listing a replica that the catalog had lost"
             );
         }
+        Step::Grow => tracing::info!(keyspace, "raising the number of replicas, because the cluster has grown"),
         Step::Release(id) => tracing::info!(keyspace, from = holder(id), "removed a replica"),
         Step::Open | Step::SetState(..) | Step::Group(..) => tracing::debug!(keyspace, ?step, "placement step"),
     }

@@ -28,6 +28,8 @@ pub(super) enum Step {
     Group(GroupAction, Replica),
     /// Lets the keyspace serve clients.
     Open,
+    /// Raises a number of replicas that is low only because the cluster was small.
+    Grow,
     /// Lists a new replica on a member, in place of the replica with the given ID, if any.
     Add {
         member: u64,
@@ -220,7 +222,8 @@ impl<'a> Planner<'a> {
             }
         }
         for led in idle {
-            steps.extend(self.rebalance(&led).or_else(|| self.balance_leaders(&led)).map(|step| (led.record.id, step)));
+            let step = self.grow(&led).or_else(|| self.rebalance(&led)).or_else(|| self.balance_leaders(&led));
+            steps.extend(step.map(|step| (led.record.id, step)));
         }
         steps
     }
@@ -272,6 +275,14 @@ impl<'a> Planner<'a> {
         let replaced = misplaced.filter(|_| count == wanted);
         let target = placement::best_target(record, &led.holders(replaced), self.catalog, self.survey, &self.loads)?;
         (self.copies < COPIES_MAX || led.is_copying()).then(|| self.add(record, target, replaced))
+    }
+
+    /// Goes straight to the default number, because two replicas fail more often than one. Waits for as many voters,
+    /// because learners may be temporary.
+    fn grow(&self, led: &Led) -> Option<Step> {
+        let grown = settings::grown(led.record)?;
+        let has_voters = self.survey.voter_count() >= settings::replicas_wanted(&grown);
+        (has_voters && placement::check(&grown, self.catalog, self.survey).is_ok()).then_some(Step::Grow)
     }
 
     fn add(&mut self, record: &KeyspaceRecord, member: u64, replaced: Option<&Replica>) -> Step {
@@ -342,6 +353,11 @@ impl Step {
                 record.is_ready = true;
                 record.root_password_hash = Default::default();
                 record.restore = None;
+            }
+            Self::Grow => {
+                if let Some(grown) = settings::grown(record) {
+                    *record = grown;
+                }
             }
             Self::Add { member, replaces } => {
                 replaces.into_iter().for_each(|id| set_state(record, id, ReplicaState::Leaving));

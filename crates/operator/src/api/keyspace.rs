@@ -62,6 +62,8 @@ pub struct KeyspaceSpec {
     pub users: Vec<User>,
     /// A backup from which the new keyspace starts. It has no effect afterwards.
     pub restore: Option<KeyspaceRestore>,
+    /// Lets the new keyspace take the name of a deleted one, whose certificates are then valid in it.
+    pub reuse_name: Option<bool>,
     /// The Secret to create with the endpoints and root's certificate. The default is NAME-keyspace.
     #[schemars(pattern(OBJECT_NAME), length(max = 253))]
     pub secret_name: Option<String>,

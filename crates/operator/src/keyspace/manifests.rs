@@ -76,14 +76,19 @@ fn restore_args(
     let url = restore.url.as_ref().or(cluster.spec.backup.url.as_ref()).ok_or_else(no_source)?;
     pod::check_store(&cluster.spec, url)?;
     let mut args = vec!["keyspace".into(), "restore".into(), keyspace.name().into(), pod::literal(url)];
-    // Without the flag, a cluster's archive that lacks the name would yield the default keyspace.
+    // Without the flag, a cluster's archive without named keyspaces would yield the default keyspace.
     let is_clusters_archive = Some(url) == cluster.spec.backup.url.as_ref();
     let source = restore.keyspace.as_deref().or(is_clusters_archive.then_some(keyspace.name()));
     args.extend(source.map(|name| flag("from-keyspace", name)));
     args.extend(point_args(restore.to_time.as_deref(), restore.to_revision, restore.timeline.as_deref()));
     // These decide where the data is first stored. The other settings follow once the keyspace exists.
     args.push(flag("replicas", settings::replicas(keyspace, cluster)));
-    args.push(flag("zones", keyspace.spec.zones.join(",")));
+    if !keyspace.spec.zones.is_empty() {
+        args.push(flag("zones", keyspace.spec.zones.join(",")));
+    }
+    if keyspace.spec.reuse_name == Some(true) {
+        args.push("--reuse-name".into());
+    }
     args.extend(keyspace.spec.quota.iter().map(|quota| flag("quota", quota)));
     if cluster.spec.auth.enabled {
         args.push(flag("root-password-file", "/root/password"));

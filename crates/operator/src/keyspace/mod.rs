@@ -146,11 +146,8 @@ async fn converge(pass: &mut Pass<KeyspaceSpec>, host: &Host) -> Result<Progress
         Step::Create => {
             // Root logs in with its certificate, so nobody needs this password.
             let password = host.cluster.spec.auth.enabled.then(random_secret);
-            client
-                .keyspace_create(&name, wanted.clone().into(), password.as_deref())
-                .await?
-                .keyspace
-                .unwrap_or_default()
+            let options = KeyspaceOptions::from(wanted.clone()).reuse_name(pass.resource.spec.reuse_name == Some(true));
+            client.keyspace_create(&name, options, password.as_deref()).await?.keyspace.unwrap_or_default()
         }
         Step::StartJob => {
             let password = json!({ "data": { "password": ByteString(random_secret().into_bytes()) } });
@@ -221,6 +218,7 @@ async fn manage(
     pass.report(Report::new(READY, true, "Serving", "the keyspace has a quorum"));
 
     let settings = actual.settings.unwrap_or_default();
+    settings::check_restored_zones(&settings, &pass.resource)?;
     if settings::managed(settings.clone(), &pass.resource) != *wanted {
         client.keyspace_update(&actual.name, wanted.clone().into()).await?;
         pass.owner.event(EventType::Normal, "SettingsChanged", "changed the keyspace's settings").await;

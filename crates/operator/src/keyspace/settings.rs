@@ -36,6 +36,18 @@ pub fn wanted(keyspace: &Keyspace, cluster: &QuorateCluster) -> Result<KeyspaceS
     Ok(managed(settings, keyspace))
 }
 
+/// A restore brings back the zones of its source, which a spec that merely lacks them must not lift.
+pub fn check_restored_zones(actual: &KeyspaceSettings, keyspace: &Keyspace) -> Result<(), Error> {
+    let spec = &keyspace.spec;
+    let Some(zones) = actual.zones.as_ref().filter(|_| spec.restore.is_some() && spec.zones.is_empty()) else {
+        return Ok(());
+    };
+    let zones = zones.names.join(", ");
+    let message =
+        format!("the restored data is limited to zones {zones}; set spec.zones, or remove spec.restore to lift that");
+    Err(Error::blocked("InvalidSpec", message))
+}
+
 /// The form in which settings are compared with the [`wanted`] ones.
 pub fn managed(settings: KeyspaceSettings, keyspace: &Keyspace) -> KeyspaceSettings {
     let mut settings = with_defaults(settings);
@@ -66,6 +78,14 @@ mod tests {
         let spec = json!({ "quota": "2Gi", "retention": "1h30m", "weight": 4, "leaderZone": "a" });
         let resource = keyspace(spec);
         assert_eq!(wanted(&resource, &cluster).unwrap(), managed(settings, &resource));
+    }
+
+    #[test]
+    fn a_restored_keyspace_keeps_zones_that_its_spec_lacks() {
+        let mut actual = KeyspaceSettings::default();
+        actual.zones = Some(zone_list(["eu".to_owned()]));
+        let specs = [json!({ "restore": {} }), json!({ "restore": {}, "zones": ["us"] }), json!({})];
+        assert_eq!(specs.map(|spec| check_restored_zones(&actual, &keyspace(spec)).is_ok()), [false, true, true]);
     }
 
     #[test]

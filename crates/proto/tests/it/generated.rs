@@ -111,6 +111,7 @@ const LATER_PEER_FIELDS: &[(&str, &str)] = &[
     ("Response", "cannot_dial_back"),
     ("SnapshotBegin", "revision_times"),
     ("PullBeginReply", "revision_times"),
+    ("MemberStatus", "is_newer_than_0_4"),
 ];
 
 /// Messages that only those fields use.

@@ -279,6 +279,9 @@ impl Server {
                 starting.await?
             }
         };
+        if config.client_tls.client_cert_auth {
+            node.note_client_cert_auth();
+        }
         let leader_watch = LeaderWatch::new(node.clone(), config.node.election_timeout);
         let shared = Arc::new(SharedState::new(
             node.clone(),

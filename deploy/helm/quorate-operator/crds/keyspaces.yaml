@@ -131,6 +131,11 @@ spec:
                 format: int64
                 minimum: 1
                 type: integer
+              reuseName:
+                description: >-
+                  Lets the new keyspace take the name of a deleted one, whose certificates are
+                  then valid in it.
+                type: boolean
               roles:
                 default: []
                 items:

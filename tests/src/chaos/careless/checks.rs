@@ -108,7 +108,7 @@ impl Episode {
         let trash = self.query(0, &["trash", "list"])?;
         for entry in list(&trash, "entries")? {
             let id = text(entry, "id")?;
-            self.run_command(0, &["trash", "restore", id, id, "--replicas=1"])?;
+            self.run_command(0, &["trash", "restore", id, id, "--replicas=1", "--reuse-name"])?;
             missing = without(missing, text(entry, "keyspace")?, &served_keys(&self.targets[0].named(id)).await?);
             self.run_command(0, &["keyspace", "delete", id, "--purge", "--yes"])?;
         }

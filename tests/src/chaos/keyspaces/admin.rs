@@ -61,6 +61,7 @@ impl Admin {
         list.names = zones.iter().map(|&zone| zone.to_owned()).collect();
         settings.replicas = Some(REPLICAS);
         settings.zones = Some(list);
+        settings.reuse_name = Some(true);
         request.name = name.to_owned();
         request.settings = Some(settings);
         self.call(&format!("the creation of {name}"), async |client, is_retry| {

@@ -190,9 +190,8 @@ async fn format_2_is_restored_and_its_damage_is_named() {
     cli.quorate.run(&take).unwrap();
     assert_eq!(read(&restored, "copy").await, "first");
     let mistyped = ["--endpoints", &cli.endpoint, "keyspace", "restore", "gome", &archive.url(), &key];
-    let output = cli.quorate.command().args(mistyped).output().unwrap();
-    let warning = "warning: the backup has no keyspace \"gome\", so this restores the data of keyspace default";
-    assert!(output.status.success() && String::from_utf8_lossy(&output.stderr).contains(warning), "{output:?}");
+    let (_, refusal) = cli.quorate.run_failing(&mistyped);
+    assert!(refusal.contains("the backup has no keyspace \"gome\"; choose one with --from-keyspace"), "{refusal}");
     // Revision 3 of the default keyspace was written after "first", and before everything else.
     let report = archive.restore_report(&[&key, "--to-revision=2", "--skip-keyspace=zoned"]);
     assert!(report.contains("gone to revision 2\n") && report.contains("locked to revision 2\n"), "{report}");

@@ -23,7 +23,7 @@ use delete::DeleteArgs;
 pub use output::Output;
 pub(crate) use output::{if_reported, to_json};
 use recover::RecoverArgs;
-use settings::SettingArgs;
+use settings::{NewSettingArgs, SettingArgs};
 use undelete::UndeleteArgs;
 
 /// Subcommands of `keyspace`.
@@ -71,11 +71,9 @@ pub enum ClientKeyspaceCommand {
     },
 
     /// Move a keyspace to the trash, or erase it
-    #[command(
-        after_help = "Asks you to type the name, unless --yes is given. The name is free at once, and the data is \
-                      kept for the members' --trash-retention.\n\nExamples:\n  quorate keyspace delete team-a\n  \
-                      quorate keyspace delete team-a --purge"
-    )]
+    #[command(after_help = "Asks you to type the name, unless --yes is given. The data is kept \
+                      for the members' --trash-retention.\n\nExamples:\n  quorate keyspace delete team-a\n  \
+                      quorate keyspace delete team-a --purge")]
     Delete(DeleteArgs),
 
     /// Bring a deleted keyspace back from the trash
@@ -92,7 +90,7 @@ pub struct CreateArgs {
     pub name: String,
 
     #[command(flatten)]
-    settings: SettingArgs,
+    settings: NewSettingArgs,
 
     /// Enable authentication, with the first line of this file as the password of root
     #[arg(long, value_name = "FILE")]
@@ -139,7 +137,7 @@ impl CreateArgs {
     /// Reads `--root-password-file`.
     pub fn root_password(&self) -> Result<Option<String>, CliError> {
         let is_stdin = |file: &Option<PathBuf>| file.as_deref() == Some(Path::new("-"));
-        if is_stdin(&self.root_password_file) && is_stdin(&self.settings.client_ca_file) {
+        if is_stdin(&self.root_password_file) && is_stdin(&self.settings.common.client_ca_file) {
             return Err(CliError::usage("only one of --root-password-file and --client-ca-file can be standard input"));
         }
         self.root_password_file.as_deref().map(read_password).transpose()

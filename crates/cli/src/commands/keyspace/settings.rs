@@ -14,7 +14,7 @@ use crate::{go_compat, input};
 /// A flag that is absent leaves its setting at the default, or unchanged.
 #[derive(Debug, Clone, Args)]
 pub struct SettingArgs {
-    /// Number of copies, from 1 to 7; a new keyspace gets 3, or one per member if there are fewer
+    /// Number of copies, from 1 to 7; a new keyspace gets 3, or one per member until there are 3
     #[arg(long, value_name = "NUMBER")]
     replicas: Option<u32>,
 
@@ -57,6 +57,24 @@ pub struct SettingArgs {
     /// Make every attempt to delete the keyspace fail; --protect=false lifts that
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     protect: Option<bool>,
+}
+
+/// The flags of a command that gives a keyspace its name.
+#[derive(Debug, Clone, Args)]
+pub struct NewSettingArgs {
+    #[command(flatten)]
+    pub(super) common: SettingArgs,
+
+    /// Take the name of a deleted keyspace, although its USER@KEYSPACE certificates are then valid in this one
+    #[arg(long)]
+    reuse_name: bool,
+}
+
+impl NewSettingArgs {
+    pub fn options(self) -> Result<KeyspaceOptions, CliError> {
+        let options = self.common.options()?;
+        Ok(if self.reuse_name { options.reuse_name(true) } else { options })
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -5,7 +5,7 @@ use clap::builder::NonEmptyStringValueParser;
 use quorate_client::{Code, Error, UndeleteOptions};
 
 use super::output::Output;
-use super::settings::SettingArgs;
+use super::settings::NewSettingArgs;
 use crate::commands::browse::failure;
 use crate::context::Context;
 use crate::error::{CliError, describe};
@@ -30,7 +30,7 @@ pub struct UndeleteArgs {
     allow_data_loss: bool,
 
     #[command(flatten)]
-    settings: SettingArgs,
+    settings: NewSettingArgs,
 }
 
 impl UndeleteArgs {

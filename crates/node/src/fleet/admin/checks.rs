@@ -11,12 +11,40 @@ use quorate_proto::quorate_v1::KeyspaceSettings;
 /// Validates the name and the settings of a new keyspace, and fills in the defaults.
 pub(crate) fn new_record(
     name: String,
-    settings: Option<KeyspaceSettings>,
+    given: KeyspaceSettings,
+    is_undelete: bool,
     survey: &Survey,
 ) -> Result<KeyspaceRecord, KeyspaceError> {
     settings::check_name(&name)?;
-    let settings = settings::merge(&settings::defaults(survey.members.len()), settings.unwrap_or_default())?;
-    Ok(KeyspaceRecord { name, settings: Some(settings), ..KeyspaceRecord::default() })
+    // Settings that come from another record have a number of replicas, whether or not it was chosen.
+    let inherited = (is_undelete || given.has_chosen_replicas.is_some()).then_some(given.has_chosen_replicas);
+    let mut settings = settings::merge(&settings::defaults(survey.members.len()), given)?;
+    if let Some(inherited) = inherited
+        && settings.has_chosen_replicas.is_some()
+    {
+        settings.has_chosen_replicas = inherited;
+    }
+    Ok(KeyspaceRecord { name, settings: Some(storable(settings, survey)), ..KeyspaceRecord::default() })
+}
+
+/// Leaves out what a member's version does not know.
+pub(crate) fn storable(mut settings: KeyspaceSettings, survey: &Survey) -> KeyspaceSettings {
+    settings.has_chosen_replicas = settings.has_chosen_replicas.filter(|_| survey.is_newer_than_0_4());
+    settings
+}
+
+/// Checks that no certificate for an earlier keyspace would be valid in a new one with this name.
+///
+/// The time at which a certificate was issued cannot tell the two apart, because CAs backdate by different amounts.
+pub(crate) fn check_name_is_new(name: &str, catalog: &Catalog, survey: &Survey) -> Result<(), KeyspaceError> {
+    let has_client_cert_auth = survey.members.values().any(|member| member.has_client_cert_auth);
+    if has_client_cert_auth && catalog.former_zones(name).is_some() {
+        return invalid(format!(
+            "a deleted keyspace had the name {name:?}, and its certificates, such as root@{name}, would be valid in \
+             the new one; choose another name, or add --reuse-name if it is for the same tenant"
+        ));
+    }
+    Ok(())
 }
 
 /// Checks that the catalog can take a keyspace with this name.

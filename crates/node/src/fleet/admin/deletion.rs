@@ -1,7 +1,7 @@
 //! Deletes keyspaces from the catalog, and ends their time in the trash. Runs on the leader of the default keyspace.
 //!
 //! A deletion replaces the keyspace's record with a tombstone. Members keep their copies for as long as that exists, so
-//! a purge also reaches a member that is down.
+//! a purge also reaches a member that is down. The catalog remembers the name even after that.
 
 use super::checks::named;
 use super::expiry::Expiry;
@@ -12,8 +12,8 @@ use crate::data_dir::identity::keyspace_cluster_id;
 use crate::env::Env;
 use crate::fleet::error::KeyspaceError;
 use crate::fleet::local_catalog::{Edited, LocalCatalog};
-use crate::fleet::settings::invalid;
-use crate::fleet::survey::Survey;
+use crate::fleet::settings::{invalid, zones};
+use crate::fleet::survey::{Survey, Surveyor};
 use crate::trash::Trash;
 use parking_lot::Mutex;
 use quorate_core::ClusterId;
@@ -27,6 +27,7 @@ pub(crate) struct Deletions {
     pub env: Arc<dyn Env>,
     pub cluster_id: ClusterId,
     pub catalog: Arc<LocalCatalog>,
+    pub surveyor: Arc<Surveyor>,
     pub trash: Arc<Trash>,
     pub(in crate::fleet) expiry: Mutex<Expiry>,
 }
@@ -34,17 +35,21 @@ pub(crate) struct Deletions {
 impl Deletions {
     pub async fn delete(&self, request: &KeyspaceDeleteRequest, response: &mut KeyspaceDeleteResponse) -> Edited {
         let name = request.name.as_str();
+        let remembers = self.surveyor.is_newer_than_0_4().await?;
         self.catalog
             .edit(|edit| {
                 let catalog = edit.base;
                 let earlier: Vec<_> = catalog.deleted().filter(|deleted| deleted.record.name == name).collect();
                 if request.purge() && request.cluster_id == 0 && catalog.find(name).is_none() && !earlier.is_empty() {
-                    earlier.into_iter().for_each(|deleted| purge(edit, deleted));
+                    earlier.into_iter().for_each(|deleted| purge(edit, deleted, remembers));
                     return Ok(());
                 }
                 let record = named(catalog, name)?;
                 self.check_deletable(record, request)?;
                 edit.delete(record.id);
+                if remembers && record.is_ready {
+                    edit.remember(name, zones(record));
+                }
                 response.earlier_deletions = earlier.len() as u32;
                 // Only an older member leaves the field out. It would have dropped a request to purge, and it tells its
                 // client that nothing is kept.
@@ -116,10 +121,13 @@ impl Deletions {
     }
 
     pub async fn purge_deleted(&self, ids: &[u32]) -> Edited {
+        let remembers = self.surveyor.is_newer_than_0_4().await?;
         self.catalog
             .edit(|edit| {
                 let catalog = edit.base;
-                ids.iter().filter_map(|id| catalog.get_deleted(*id)).for_each(|deleted| purge(edit, deleted));
+                for deleted in ids.iter().filter_map(|id| catalog.get_deleted(*id)) {
+                    purge(edit, deleted, remembers);
+                }
                 Ok(())
             })
             .await
@@ -137,7 +145,12 @@ impl Deletions {
     }
 }
 
-fn purge(edit: &mut CatalogEdit, deleted: Deleted) {
+fn purge(edit: &mut CatalogEdit, deleted: Deleted, remembers: bool) {
+    // If version 0.4.0 deleted the keyspace, only the tombstone has its name.
+    let catalog = edit.base;
+    if let Some(zones) = catalog.former_zones(&deleted.record.name).filter(|_| remembers) {
+        edit.remember(&deleted.record.name, zones);
+    }
     tracing::info!(keyspace = deleted.record.name, keyspace_id = deleted.record.id, "purging a deleted keyspace");
     edit.drop_tombstone(deleted.record.id);
 }

@@ -1,6 +1,8 @@
 //! Creates keyspaces and changes their settings.
 
-use super::checks::{check_available, check_supported, check_undeletable, named, new_record};
+use super::checks::{
+    check_available, check_name_is_new, check_supported, check_undeletable, named, new_record, storable,
+};
 use crate::cluster::catalog::{CatalogEdit, Deleted};
 use crate::common::keyspace_kind::KeyspaceKind;
 use crate::fleet::error::KeyspaceError;
@@ -56,10 +58,17 @@ impl KeyspaceAdmin {
     pub async fn create(&self, request: Create) -> Edited {
         let Create { name, settings, root_password_hash, staged, undeletes } = request;
         let survey = self.surveyor.survey_members().await?;
-        let mut record = KeyspaceRecord { root_password_hash, ..new_record(name, settings, &survey)? };
+        let settings = settings.unwrap_or_default();
+        // The name of a staged keyspace was checked before its upload.
+        let may_reuse_name = settings.reuse_name() || staged.is_some();
+        let record = new_record(name, settings, undeletes.is_some(), &survey)?;
+        let mut record = KeyspaceRecord { root_password_hash, ..record };
         self.catalog
             .edit(|edit| {
                 check_available(&record.name, edit.base, &survey)?;
+                if !may_reuse_name {
+                    check_name_is_new(&record.name, edit.base, &survey)?;
+                }
                 let has_auth = !record.root_password_hash.is_empty() || staged.is_some_and(|staged| staged.has_auth);
                 if !has_auth && undeletes.is_none() && self.cluster.state.store.auth().enabled() {
                     return invalid(
@@ -101,7 +110,7 @@ impl KeyspaceAdmin {
                 let old = named(edit.base, &request.name)?;
                 let settings = old.settings.clone().unwrap_or_default();
                 let settings = settings::merge(&settings, request.settings.unwrap_or_default())?;
-                let new = KeyspaceRecord { settings: Some(settings), ..old.clone() };
+                let new = KeyspaceRecord { settings: Some(storable(settings, &survey)), ..old.clone() };
                 let has_new_zones = settings::zones(&new) != settings::zones(old);
                 // Founders outside the new zones would not create their replicas, so there might never be a leader.
                 if has_new_zones && !old.is_ready {

@@ -25,6 +25,7 @@ pub(crate) struct Surveyed {
     /// Its replicas by ID, or `None` if it did not respond.
     pub replicas: Option<BTreeMap<u32, ReplicaReport>>,
     pub has_slow_disk: bool,
+    pub has_client_cert_auth: bool,
     pub support: PeerSupport,
     /// `None` if it is not known.
     pub spare_disk_bytes: Option<u64>,
@@ -55,6 +56,7 @@ impl Surveyed {
             zone: report.zone,
             replicas: has_responded.then(|| report.replicas.into_iter().map(|replica| (replica.id, replica)).collect()),
             has_slow_disk: report.has_slow_disk,
+            has_client_cert_auth: report.has_client_cert_auth,
             spare_disk_bytes: report.spare_disk_bytes,
             trash_entries: report.trash_entries,
             strangers: report.strangers,
@@ -129,6 +131,11 @@ impl Survey {
     pub fn member_without(&self, question: fn(PeerSupport) -> bool) -> Option<String> {
         let (id, _) = self.members.iter().find(|(_, member)| member.is_up() && !question(member.support))?;
         Some(self.name(*id))
+    }
+
+    /// Whether every member that has responded knows the catalog fields that 0.5.0 added.
+    pub fn is_newer_than_0_4(&self) -> bool {
+        self.member_without(|support| support.is_newer_than_0_4).is_none()
     }
 
     /// A member's name, or its ID if it has none.

@@ -20,11 +20,14 @@ use quorate_proto::fleet_v1::{
 };
 use quorate_wal::GroupLog;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 pub(crate) struct ReplicaReporter {
     pub(in crate::fleet) replicas: Arc<Replicas>,
     pub(in crate::fleet) storage: Arc<ReplicaStorage>,
     pub slow_disk: Arc<SlowDisk>,
+    /// Set by the server.
+    pub has_client_cert_auth: AtomicBool,
     pub strangers: Arc<Mutex<Vec<String>>>,
 }
 
@@ -54,6 +57,7 @@ impl ReplicaReporter {
             zone: self.storage.config.options.zone.clone().unwrap_or_default(),
             replicas,
             has_slow_disk: self.slow_disk.is_recent() || self.replicas.cluster().is_disk_full(),
+            has_client_cert_auth: self.has_client_cert_auth.load(Ordering::Relaxed),
             spare_disk_bytes: self.spare_disk_bytes().map(|bytes| bytes + self.storage.trash.deleted_bytes(&catalog)),
             trash_entries: self.storage.trash.count_recovered(&catalog) as u32,
             strangers: self.strangers.lock().clone(),

@@ -13,6 +13,7 @@ use quorate_proto::fleet_v1 as pb;
 use quorate_proto::fleet_v1::request::Kind;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -20,9 +21,20 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) struct Surveyor {
     pub cluster: Arc<Group>,
     pub reporter: Arc<ReplicaReporter>,
+    /// [`Survey::is_newer_than_0_4`] of the latest survey.
+    was_newer_than_0_4: AtomicBool,
 }
 
 impl Surveyor {
+    pub fn new(cluster: Arc<Group>, reporter: Arc<ReplicaReporter>) -> Self {
+        Self { cluster, reporter, was_newer_than_0_4: AtomicBool::new(false) }
+    }
+
+    /// [`Survey::is_newer_than_0_4`], without waiting for a member that is down if the latest survey can tell.
+    pub async fn is_newer_than_0_4(&self) -> Result<bool, Error> {
+        Ok(self.was_newer_than_0_4.load(Ordering::Relaxed) || self.survey_members().await?.is_newer_than_0_4())
+    }
+
     /// Queries all members concurrently about the keyspace with this ID, or about all.
     pub async fn survey(&self, keyspace: Option<u32>) -> Result<Survey, Error> {
         let queries = membership::members(&self.cluster)?.into_iter().map(async |member| {
@@ -30,6 +42,7 @@ impl Surveyor {
             (id, Surveyed::new(member, self.fetch_report(id, keyspace).await))
         });
         let survey = Survey { members: join_all(queries).await.into_iter().collect() };
+        self.was_newer_than_0_4.store(survey.is_newer_than_0_4(), Ordering::Relaxed);
         if keyspace.is_none() {
             let reports = survey.members.values().flat_map(|member| &member.replicas).flat_map(BTreeMap::values);
             *self.cluster.working_replicas.lock() =

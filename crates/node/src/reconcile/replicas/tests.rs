@@ -168,7 +168,7 @@ impl Model {
                     self.copies += 1;
                     assert!(settings::allows_zone(self.record(id), &self.zones[&member]), "member {member}");
                 }
-                Step::Open | Step::Adopt(_) | Step::SetState(..) => {}
+                Step::Open | Step::Grow | Step::Adopt(_) | Step::SetState(..) => {}
             }
             self.catalog = self.catalog.edited(|edit| {
                 let mut record = KeyspaceRecord::clone(edit.base.get(id).unwrap());
@@ -416,4 +416,23 @@ fn busy_keyspaces_get_different_leaders() {
     assert_eq!(model.leader(ids[0]), model.leader(ids[3]));
     model.loads = [(ids[0], 10 << 20), (ids[3], 10 << 20)].into();
     assert_ne!(model.leader(ids[0]), model.leader(ids[3]));
+}
+
+#[test]
+fn a_default_number_of_replicas_rises_once_three_members_can_hold_them() {
+    for (members, zones, has_chosen_replicas, expected) in [
+        ("abc", "", Some(false), 3),
+        ("ab", "", Some(false), 1),
+        ("aab", "a", Some(false), 1),
+        ("abc", "", Some(true), 1),
+        ("abc", "", None, 1),
+    ] {
+        let mut model = Model::new(members);
+        let id = model.create(1, zones);
+        let mut record = model.record(id).clone();
+        record.settings.as_mut().unwrap().has_chosen_replicas = has_chosen_replicas;
+        model.catalog = model.catalog.edited(|edit| edit.put(&record));
+        model.settle();
+        assert_eq!(model.record(id).replicas.len(), expected, "{members} {zones:?} {has_chosen_replicas:?}");
+    }
 }

@@ -15,6 +15,7 @@ use quorate_proto::fleet_v1::recovery_request::Step;
 use quorate_proto::fleet_v1::request::Kind;
 use quorate_proto::fleet_v1::{Purge, TrashRestore, UploadBegin};
 use quorate_proto::quorate_v1::{DeletedKeyspace, KeyspaceUndeleteRequest, TrashListResponse, TrashPurgeResponse};
+use quorate_proto::settings::zone_list;
 use quorate_storage::REVISION_BUMP;
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,13 +49,21 @@ impl TrashCommands {
         Ok(response)
     }
 
-    pub async fn restore(&self, request: TrashRestore) -> Result<(), KeyspaceError> {
+    pub async fn restore(&self, mut request: TrashRestore) -> Result<(), KeyspaceError> {
         if let Some(deleted) = find_deleted(&*self.fleet.catalog()?, self.cluster_id, &request.id) {
             let command = format!("quorate keyspace undelete {} --id {}", deleted.record.name, request.id);
             return Err(KeyspaceError::Invalid(format!("that is a deleted keyspace; bring it back with `{command}`")));
         }
         let listing = self.listing().await?;
         let (member, entry) = listing.find(&request.id)?;
+        if let Some(upload) = &mut request.upload {
+            let catalog = self.fleet.catalog()?;
+            let source = catalog.find(&entry.keyspace).map(|record| settings::zones(record));
+            let zones = source.or_else(|| catalog.former_zones(&entry.keyspace)).filter(|zones| !zones.is_empty());
+            let given = upload.settings.get_or_insert_default();
+            given.zones = given.zones.take().or_else(|| zones.map(|zones| zone_list(zones.to_vec())));
+            given.reuse_name.get_or_insert(upload.name == entry.keyspace);
+        }
         let step = Step::RestoreTrash(TrashRestore { id: entry.id.clone(), ..request });
         self.steps.call(self.cluster_id.get(), member, step, BULK_TIMEOUT).await.map(drop)
     }
@@ -108,7 +117,11 @@ impl TrashCommands {
             return Err(KeyspaceError::Exists(new_name.clone()));
         }
         let old_settings = deleted.record.settings.clone().unwrap_or_default();
-        let settings = settings::merge(&old_settings, request.settings.clone().unwrap_or_default())?;
+        let given = request.settings.clone().unwrap_or_default();
+        let had_name = new_name == name || deleted.record.predecessors.iter().any(|earlier| earlier.name == *new_name);
+        let may_reuse_name = had_name || given.reuse_name();
+        let mut settings = settings::merge(&old_settings, given)?;
+        settings.reuse_name = Some(may_reuse_name);
 
         let (listing, source) = self.wait_for_copies(deleted).await?;
         let refusal = |advice| {

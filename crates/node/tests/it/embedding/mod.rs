@@ -198,7 +198,8 @@ async fn a_snapshot_is_restored_into_a_keyspace_without_its_alarms() {
         let mut restore = quorate_node::KeyspaceRestore::default();
         restore.skip_hash_check = true;
         let restored = node.restore_keyspace("a", restore, file.as_slice()).await.unwrap();
-        assert_eq!((restored.status.revision, restored.status.keys), (2, 1));
+        assert_eq!(restored.status.keys, 1);
+        assert!(restored.status.revision > 1_000_000_002, "the revision follows the clock: {restored:?}");
         let keyspace = node.open_keyspace("a").await.unwrap();
         keyspace.put("other", "w").await.unwrap();
         assert_eq!(keyspace.get("k").await.unwrap().unwrap().value, "v");

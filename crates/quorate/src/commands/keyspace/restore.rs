@@ -33,7 +33,7 @@ pub struct RestoreArgs {
     #[arg(long, value_name = "ID")]
     timeline: Option<String>,
 
-    /// The keyspace to take from a cluster's continuous backup [default: NAME if the backup has it, otherwise default]
+    /// The keyspace to take from a cluster's continuous backup [default: NAME, if the backup has named keyspaces]
     #[arg(long, value_name = "NAME")]
     from_keyspace: Option<String>,
 
@@ -64,7 +64,12 @@ impl RestoreArgs {
         let mut signals = Signals::new()?;
         let mut final_quota = None;
         let upload = async {
-            let selection = Selection { target: point.target(), timeline, keyspace: from_keyspace };
+            let selection = Selection {
+                target: point.target(),
+                timeline,
+                keyspace: from_keyspace,
+                needs_zones: settings.zones.is_none(),
+            };
             let mut source = Source::open(source, selection, &name, keyring.as_ref()).await?;
             if let Some(archived) = source.settings() {
                 // The quota also limits the upload, which is larger than the data in it.
@@ -74,8 +79,9 @@ impl RestoreArgs {
                 settings.quota_bytes = final_quota.map(|_| upload_quota).or(settings.quota_bytes);
                 settings = with_archived_limits(settings, archived);
             }
-            let options =
-                options.settings(settings.into()).bump_revision(source.bump_amount(bump, keyring.as_ref()).await);
+            // Certificates for this name were not issued for another keyspace's data.
+            settings.reuse_name = settings.reuse_name.or(source.keyspace().map(|source| source == name));
+            let options = options.settings(settings.into()).bump_revision(bump);
             let mut upload = client.begin_keyspace_restore(&name, options).await.map_err(failure)?;
             let progress = Progress::new("uploading", Unit::Bytes);
             let total = source.remaining_bytes();
@@ -99,16 +105,20 @@ impl RestoreArgs {
                 if response.has_backup_auth && password.is_some() {
                     eprintln!("warning: --root-password-file was not used, because the backup has its own root");
                 }
-                let quota = final_quota.map(|bytes| KeyspaceOptions::new().quota_bytes(bytes));
-                if let Some(quota) = quota {
-                    match client.keyspace_update(&name, quota).await {
-                        Ok(keyspace) => response.keyspace = Some(keyspace),
-                        Err(error) => {
-                            eprintln!("warning: cannot give the keyspace its old quota: {}", describe(&error))
-                        }
-                    }
+                let Some(bytes) = final_quota else { return output.restored(&response) };
+                let updated = client.keyspace_update(&name, KeyspaceOptions::new().quota_bytes(bytes)).await;
+                if let Ok(keyspace) = &updated {
+                    response.keyspace = Some(keyspace.clone());
                 }
-                output.restored(&response)
+                // Also after a failure, because a generated password is shown only once.
+                output.restored(&response)?;
+                updated.map(drop).map_err(|error| {
+                    CliError::failed(format!(
+                        "the keyspace is restored, but lacks its quota: {}. Run `quorate keyspace update {name} --quota \
+                         {bytes}`",
+                        describe(&error)
+                    ))
+                })
             }
             Err(error @ Error::UnknownOutcome { .. }) => {
                 Err(CliError::failed(format!("{}. {advice}", describe(&error))))
@@ -118,9 +128,17 @@ impl RestoreArgs {
     }
 }
 
-/// Takes over the limits that `given` does not set. The other settings may not suit a copy or another cluster, so this
-/// only names them.
-fn with_archived_limits(given: KeyspaceSettings, archived: &KeyspaceSettings) -> KeyspaceSettings {
+/// Takes over the zones and the limits that `given` does not set. The other settings may not suit a copy or another
+/// cluster, so this only names them.
+fn with_archived_limits(mut given: KeyspaceSettings, archived: &KeyspaceSettings) -> KeyspaceSettings {
+    if given.zones.is_none() && archived.zones.is_some() {
+        given.zones.clone_from(&archived.zones);
+        // The zones may have too few members for the default number.
+        if given.replicas.is_none() {
+            given.replicas = archived.replicas;
+            given.has_chosen_replicas = archived.has_chosen_replicas;
+        }
+    }
     let left_out = [
         ("--replicas", archived.replicas() > 3 && given.replicas.is_none()),
         ("--leader-zone", archived.leader_zone.is_some() && given.leader_zone.is_none()),

@@ -1,23 +1,23 @@
 //! Reads the source of `keyspace restore` as an unencrypted snapshot file, in chunks.
 
 use std::fs::File;
-use std::io::{self, IsTerminal as _, Read as _};
+use std::io::Read as _;
 use std::path::PathBuf;
 
-use quorate_backup::{Archive, BackupError, BackupUrl, PointSnapshot, Target};
+use quorate_backup::{Archive, BackupError, BackupUrl, Plan, PointSnapshot, Target};
 use quorate_cli::error::CliError;
 use quorate_cli::go_compat::os_error;
-use quorate_cli::input::confirm;
 use quorate_cli::output::progress::{Progress, Unit};
 use quorate_client::KeyspaceSettings;
 use quorate_crypto::{Decryptor, Keyring, is_encrypted};
-use quorate_server::offline::{self, Revision, SNAPSHOT_CONTEXT};
+use quorate_server::offline::SNAPSHOT_CONTEXT;
 
 use crate::commands::backup::{
     despite_retention, note_origin, note_previous_timeline, warn_damaged_bases, warn_ends_early,
 };
-use crate::commands::revision_bump::fixed_bump;
 use crate::commands::snapshot_url::LocalSnapshot;
+
+const DEFAULT_KEYSPACE: &str = "default";
 
 const CHUNK_BYTES: u64 = 256 << 10;
 
@@ -29,6 +29,7 @@ pub enum Source {
 pub struct ArchivedPoint {
     snapshot: PointSnapshot,
     settings: Option<KeyspaceSettings>,
+    keyspace: Option<String>,
 }
 
 /// What to take from a continuous backup.
@@ -36,13 +37,15 @@ pub struct Selection {
     pub target: Option<Target>,
     pub timeline: Option<String>,
     pub keyspace: Option<String>,
+    /// Whether the user has given no zones, so that the archived ones apply.
+    pub needs_zones: bool,
 }
 
 impl Source {
     /// A URL is a continuous backup, unless it holds none and may name a snapshot. `name` is the new keyspace's.
     pub async fn open(
         argument: PathBuf,
-        Selection { target, timeline, keyspace }: Selection,
+        Selection { target, timeline, keyspace, needs_zones }: Selection,
         name: &str,
         keyring: Option<&Keyring>,
     ) -> Result<Self, CliError> {
@@ -70,56 +73,40 @@ impl Source {
             }
             archive => archive.map_err(CliError::failed)?,
         };
-        let implied = if archive.has_keyspace(name) { name } else { "default" };
-        if keyspace.is_none() && archive.has_named_keyspaces() {
-            if implied == name {
-                eprintln!("Taking keyspace {name} from the backup; --from-keyspace chooses another");
-            } else {
-                confirm_fallback(name).await?;
-            }
-        }
-        let keyspace = keyspace.as_deref().unwrap_or(implied);
+        let keyspace = match &keyspace {
+            Some(keyspace) => keyspace.as_str(),
+            None => implied_keyspace(&archive, name)?,
+        };
         let replay = async |archive: &Archive| {
             let plan = archive.plan_keyspace(keyspace, target.unwrap_or(Target::Latest)).map_err(CliError::failed)?;
             plan.ends_early().iter().try_for_each(|end| warn_ends_early(keyspace, end))?;
             note_origin(archive, &plan)?;
             note_previous_timeline(&plan)?;
+            let settings = archived_settings(archive, &plan, needs_zones, keyring).await?;
             let progress = Progress::new("replaying", Unit::Bytes);
             let snapshot =
                 plan.snapshot(keyring, |done, total| progress.update(done, total)).await.map_err(CliError::failed)?;
-            // The data is worth having without them.
-            let settings = archive.keyspace_settings(&plan, keyring).await.unwrap_or_else(|error| {
-                eprintln!("warning: cannot read the quota and the other settings of keyspace {keyspace}: {error}");
-                None
-            });
-            Ok(ArchivedPoint { snapshot, settings })
+            let keyspace = archive.has_named_keyspaces().then(|| keyspace.to_owned());
+            Ok(ArchivedPoint { snapshot, settings, keyspace })
         };
         let point = despite_retention(archive, timeline.as_deref(), replay).await?;
         warn_damaged_bases(point.snapshot.damaged_bases())?;
         Ok(Self::Point(Box::new(point)))
     }
 
-    /// Turns `bump` into a plain amount, which members of every version accept.
-    pub async fn bump_amount(&self, bump: u64, keyring: Option<&Keyring>) -> u64 {
-        let is_amount = offline::bump_amount(Revision::ZERO, bump) == bump;
-        if is_amount {
-            return bump;
-        }
-        let revision = match self {
-            Self::File(file) => file.revision(keyring).await,
-            Self::Point(point) => Some(point.snapshot.revision()),
-        };
-        match revision {
-            Some(revision) => offline::bump_amount(revision, bump),
-            None => fixed_bump("pass a larger --bump-revision, because the file's revision cannot be read beforehand"),
-        }
-    }
-
-    /// Only a cluster's continuous backup has the settings of its keyspaces.
+    /// What a continuous backup records of the keyspace's settings.
     pub fn settings(&self) -> Option<&KeyspaceSettings> {
         match self {
             Self::File(_) => None,
             Self::Point(point) => point.settings.as_ref(),
+        }
+    }
+
+    /// The name that the data had, if that is known. Only a cluster's continuous backup records it.
+    pub fn keyspace(&self) -> Option<&str> {
+        match self {
+            Self::File(_) => None,
+            Self::Point(point) => point.keyspace.as_deref(),
         }
     }
 
@@ -140,23 +127,40 @@ impl Source {
     }
 }
 
-/// A mistyped name would give a tenant the data of `default`. Scripts rely on that fallback, so only a terminal is asked.
-async fn confirm_fallback(name: &str) -> Result<(), CliError> {
-    eprintln!(
-        "warning: the backup has no keyspace {name:?}, so this restores the data of keyspace default under that name. \
-         `quorate backup list` shows its keyspaces, and --from-keyspace chooses one"
-    );
-    if !io::stdin().is_terminal() {
-        return Ok(());
+/// The keyspace to take from the archive if the user names none. A keyspace's own archive has it as `default`.
+fn implied_keyspace<'a>(archive: &Archive, name: &'a str) -> Result<&'a str, CliError> {
+    if !archive.has_named_keyspaces() {
+        return Ok(DEFAULT_KEYSPACE);
     }
-    // The runtime does not wait for this thread, so an interrupt ends the command without an answer.
-    let (answer, answered) = tokio::sync::oneshot::channel();
-    std::thread::spawn(move || answer.send(confirm("Type default to confirm: ", "default")).is_ok());
-    if answered.await.map_err(CliError::failed)?? {
-        Ok(())
-    } else {
-        Err(CliError::failed("the answer does not match; nothing was restored"))
+    if !archive.has_keyspace(name) {
+        return Err(CliError::failed(format!(
+            "the backup has no keyspace {name:?}; choose one with --from-keyspace. `quorate backup list` shows them"
+        )));
     }
+    eprintln!("Taking keyspace {name} from the backup; --from-keyspace chooses another");
+    Ok(name)
+}
+
+/// The settings that the archive records for the keyspace of `plan`.
+async fn archived_settings(
+    archive: &Archive,
+    plan: &Plan,
+    needs_zones: bool,
+    keyring: Option<&Keyring>,
+) -> Result<Option<KeyspaceSettings>, CliError> {
+    let unknown_zones = |error| {
+        CliError::failed(format!(
+            "cannot read the zones to which the keyspace was limited: {error}; give them with --zones, or \"\" for all"
+        ))
+    };
+    if needs_zones && let Some(placement) = archive.placement(plan).await.map_err(unknown_zones)? {
+        return Ok(Some(placement));
+    }
+    // The data is worth having without them.
+    Ok(archive.keyspace_settings(plan, keyring).await.unwrap_or_else(|error| {
+        eprintln!("warning: cannot read the quota and the other settings of the keyspace: {error}");
+        None
+    }))
 }
 
 pub struct SnapshotFile {
@@ -178,18 +182,6 @@ impl SnapshotFile {
         source.decryptor = is_encrypted(&first).then(|| Decryptor::new(keyring, SNAPSHOT_CONTEXT));
         source.next = source.decrypt(first)?;
         Ok(Source::File(Box::new(source)))
-    }
-
-    /// `None` for a pipe, which can be read only once, and for a damaged file. The cluster reports the damage, or
-    /// accepts it with `--skip-hash-check`.
-    async fn revision(&self, keyring: Option<&Keyring>) -> Option<Revision> {
-        let path = Some(self.snapshot.path.clone()).filter(|path| path.is_file())?;
-        let keyring = keyring.cloned();
-        let read = move || {
-            let progress = Progress::new("reading", Unit::Bytes);
-            offline::snapshot_status_with(&path, keyring.as_ref(), |done, total| progress.update(done, total))
-        };
-        Some(tokio::task::spawn_blocking(read).await.ok()?.ok()?.revision)
     }
 
     fn next(&mut self) -> Result<Option<Vec<u8>>, CliError> {

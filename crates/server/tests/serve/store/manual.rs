@@ -153,7 +153,7 @@ async fn remote_keyspaces() -> Outcome {
         std::io::Write::write_all(&mut snapshot_path, &chunk.blob)?;
     }
     let file = tokio::fs::File::open(snapshot_path).await?;
-    admin.keyspace_restore("team-b", RestoreOptions::new().bump_revision(1_000_000_000), file).await?;
+    admin.keyspace_restore("team-b", RestoreOptions::new(), file).await?;
     let restored = Client::connect(endpoints, ConnectOptions::new().keyspace("team-b")).await?;
     assert!(restored.db().get("config/mode").await?.is_some());
     Ok(())

@@ -12,7 +12,8 @@ async fn a_clock_that_was_ahead_hides_no_later_write() {
     let Some(mut cluster) = Cluster::start(archive.spec(1).with_clocks()).await else { return };
     connect(&cluster, "default").await.keyspace_create("a", KeyspaceOptions::new(), None).await.unwrap();
     archive.wait_for_keyspace("a", write(&cluster, "a", "before").await).await;
-    let before = archive.wait_for(put(&cluster, "k", "before").await).await;
+    let before_revision = put(&cluster, "k", "before").await;
+    let before = archive.wait_for(before_revision).await;
     let tick = async || archive.wait_for(put(&cluster, "k", "tick").await).await;
     tick().await;
     // Twelve years, so that the first digits of a time tell the two clocks apart.
@@ -25,13 +26,21 @@ async fn a_clock_that_was_ahead_hides_no_later_write() {
     let revision = put(&cluster, "k", "after").await;
     let after = archive.wait_for(revision).await;
     tick().await;
+    // The next write to the named keyspace has a wrong time, so it may have come before or after this one.
+    let (endpoint, url) = (cluster.endpoint(0), archive.url());
+    let restore =
+        ["--endpoints", &endpoint, "keyspace", "restore", "copy", &url, "--from-keyspace=a", "--to-time", &before];
+    let (_, refusal) = archive.quorate.run_failing(&restore);
+    assert!(refusal.contains("clock was wrong"), "{refusal}");
     cluster.terminate(0).await;
 
     let report = archive.restore_report(&["--to-time", &after]);
     for expected in [format!("to revision {revision}\n"), "keyspace a to revision 3\n".into()] {
         assert!(report.contains(&expected), "{report}");
     }
-    assert!(archive.restore_report(&["--to-time", &before]).contains("keyspace a to revision 2\n"));
+    assert!(archive.rejected_restore(&["--to-time", &before]).contains("keyspace a: the leader's clock was wrong"));
+    let report = archive.restore_report(&[&format!("--to-revision={before_revision}")]);
+    assert!(report.contains("keyspace a to revision 2\n"), "{report}");
 
     // The last true time before the jump says nothing about the writes that follow it.
     let segments = archive.objects("log");

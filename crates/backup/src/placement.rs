@@ -1,0 +1,59 @@
+//! Records in a keyspace's own archive where its data may be stored, so that a restore keeps it in its zones.
+//!
+//! The record is never encrypted, because it must stay readable after the key has been rotated.
+
+use crate::Location;
+use crate::catalog::{Stored, list};
+use crate::error::{BackupError, Result};
+use crate::format::{Name, Placement, TimelineId, seal, unseal};
+use quorate_node::KeyspaceSettings;
+use quorate_node::archive::{decode_settings, encode_settings};
+
+/// The settings that are recorded. Empty for a keyspace that is not limited to zones.
+pub(crate) fn of(settings: KeyspaceSettings) -> KeyspaceSettings {
+    let mut placement = KeyspaceSettings::default();
+    if settings.zones.is_some() {
+        placement.zones = settings.zones;
+        placement.replicas = settings.replicas;
+        placement.has_chosen_replicas = settings.has_chosen_replicas;
+    }
+    placement
+}
+
+/// Uploads `placement`, unless it is the timeline's current one.
+pub(crate) async fn record(
+    location: &Location,
+    timeline: TimelineId,
+    placement: &KeyspaceSettings,
+    time_ms: u64,
+) -> Result<()> {
+    let newest = list::<Placement>(location, timeline, None).await?.pop();
+    let is_current = match newest {
+        // A damaged object is superseded.
+        Some(newest) => read(location, timeline, newest).await.is_ok_and(|archived| archived == *placement),
+        None => placement.zones.is_none(),
+    };
+    if is_current {
+        return Ok(());
+    }
+    let number = newest.map_or(1, |(newest, _)| newest.number.saturating_add(1));
+    let name = Placement { number, time_ms }.path(timeline);
+    location.put(&name, seal(&name, None, [encode_settings(placement)])?.into()).await
+}
+
+/// `None` if the timeline has no record.
+pub(crate) async fn current(location: &Location, timeline: TimelineId) -> Result<Option<KeyspaceSettings>> {
+    let Some(newest) = list::<Placement>(location, timeline, None).await?.pop() else { return Ok(None) };
+    read(location, timeline, newest).await.map(Some)
+}
+
+async fn read(
+    location: &Location,
+    timeline: TimelineId,
+    (placement, bytes): Stored<Placement>,
+) -> Result<KeyspaceSettings> {
+    let name = placement.path(timeline);
+    let missing = || BackupError::Missing(format!("{name} is missing or cannot be decoded"));
+    let object = location.get_start(&name, bytes).await?.ok_or_else(missing)?;
+    decode_settings(&unseal(&name, None, &object)?.concat()).ok_or_else(missing)
+}
