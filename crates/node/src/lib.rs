@@ -62,12 +62,12 @@ mod trash;
 pub use api::Replaced;
 #[cfg(feature = "store")]
 pub use api::TemporaryNode;
+#[doc(hidden)]
+pub use api::{Confirmation, LocalKeyspace, wire};
 pub use api::{
     Downgrade, Header, Keyspace, KeyspaceRestore, KeyspaceUpload, LeaseRenewer, LeaseTimeToLive, MaintenanceProgress,
     Node, NodeBuilder, QuotaUsage, RangeReader, RestoredKeyspace, Status, WithHeader, archive, kv,
 };
-#[doc(hidden)]
-pub use api::{LocalKeyspace, wire};
 pub use cluster::Member;
 pub use cluster::health::{MemberHealth, MemberState};
 pub use common::config::{Config, EngineKind, FsyncObserver, InitialClusterState, REQUEST_BYTES_MAX};

@@ -8,7 +8,7 @@ pub struct Call {
     pub caller: ::core::option::Option<call::Caller>,
     #[prost(
         oneof = "call::Kind",
-        tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18"
+        tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19"
     )]
     pub kind: ::core::option::Option<call::Kind>,
 }
@@ -58,7 +58,18 @@ pub mod call {
         RevisionAt(u64),
         #[prost(message, tag = "18")]
         ArchiveDiff(crate::quorate_v1::DiffRequest),
+        #[prost(message, tag = "19")]
+        ConfirmCaller(super::ConfirmCaller),
     }
+}
+/// Checks the caller against the users and roles after a read index. The sender executes the call itself.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConfirmCaller {
+    #[prost(bool, tag = "1")]
+    pub needs_root: bool,
+    /// That of the sender's replica. A replica on another timeline has other users, and does not serve the call.
+    #[prost(fixed64, tag = "2")]
+    pub timeline: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CallingUser {

@@ -1,16 +1,16 @@
 //! The TLS client.
 //!
 //! Unless verification is disabled, it connects only to a server whose certificate is signed by a trusted CA and
-//! matches the dialed host.
+//! matches the dialed host. An open connection fails once the revocation list names that certificate.
 
 use crate::handshake::explain_dial_error;
 use crate::reload::Reloading;
+use crate::revocable::{Revocable, is_revocation};
 use crate::verify::{self, Allowed, Verifier};
 use crate::{Error, Expiry, KeyPair, Policy, files};
 use rustls::client::Resumption;
 use rustls::client::danger::ServerCertVerifier;
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::ServerName;
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use std::io;
 use std::path::PathBuf;
 use std::pin::Pin;
@@ -59,7 +59,7 @@ pub struct Client {
 
 struct Inner {
     options: ClientOptions,
-    config: Reloading<Loaded>,
+    config: Arc<Reloading<Loaded>>,
 }
 
 pub(crate) struct Loaded {
@@ -87,7 +87,7 @@ impl Client {
         }
         watched.extend(options.crl.clone());
         let loading = options.clone();
-        let config = Reloading::new(subject, watched, move || load(&loading))?;
+        let config = Arc::new(Reloading::new(subject, watched, move || load(&loading))?);
         Ok(Self { inner: Arc::new(Inner { options, config }) })
     }
 
@@ -104,10 +104,24 @@ impl Client {
         // A hung disk must not block the other connections on this thread.
         let loaded = tokio::task::spawn_blocking(move || inner.config.current()).await.map_err(io::Error::other)?;
         let name = self.expected_name(host).map_err(io::Error::other)?;
-        match TlsConnector::from(Arc::clone(&loaded.config)).connect(name, io).await {
-            Ok(stream) => Ok(ClientStream { stream, host: host.into() }),
+        match TlsConnector::from(Arc::clone(&loaded.config)).connect(name.clone(), io).await {
+            Ok(stream) => Ok(ClientStream { stream: self.revocable(stream, name), host: host.into() }),
             Err(error) => Err(explain_handshake_error(error, host)),
         }
+    }
+
+    fn revocable<I>(&self, stream: TlsStream<I>, name: ServerName<'static>) -> Revocable<TlsStream<I>> {
+        let has_list = self.inner.options.crl.is_some();
+        let chain = stream.get_ref().1.peer_certificates().filter(|_| has_list).and_then(<[_]>::split_first);
+        let revoked = chain.map(|(leaf, intermediates)| {
+            let (leaf, intermediates) = (leaf.clone(), intermediates.to_vec());
+            // At a later time, the certificate's expiry would hide its revocation.
+            let connected = UnixTime::now();
+            Arc::clone(&self.inner.config).wait_until(move |loaded: &Loaded| {
+                is_revocation(&loaded.verifier.verify_server_cert(&leaf, &intermediates, &name, &[], connected))
+            })
+        });
+        Revocable::new(stream, revoked)
     }
 
     /// When the certificates that the next handshake uses expire. Checks the files, so it may block on the disk.
@@ -189,7 +203,7 @@ fn explain_handshake_error(error: io::Error, host: &str) -> io::Error {
 /// case a read fails with the reason.
 #[derive(Debug)]
 pub struct ClientStream<I> {
-    stream: TlsStream<I>,
+    stream: Revocable<TlsStream<I>>,
     host: Arc<str>,
 }
 

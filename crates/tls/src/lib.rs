@@ -22,6 +22,7 @@ mod policy;
 #[cfg(any(test, feature = "testing"))]
 mod released;
 mod reload;
+mod revocable;
 mod self_check;
 mod self_signed;
 mod server;
@@ -39,6 +40,8 @@ pub use expiry::Expiry;
 pub use files::KeyPair;
 pub use handshake::{Counts, HandshakeError, REFUSED, Reason};
 pub use policy::Policy;
+#[doc(hidden)]
+pub use revocable::Revocable;
 pub use self_check::peer_rejections;
 pub use self_signed::self_signed;
 pub use server::{Accepted, ClientCertificates, Server, ServerOptions};

@@ -7,12 +7,16 @@ use crate::Error;
 use crate::platform::Identity;
 use parking_lot::Mutex;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant, SystemTime};
+use tokio::sync::watch;
 
 /// How long to wait before retrying a failed load if the files appear unchanged.
 const RETRY_AFTER: Duration = Duration::from_secs(2);
+
+/// How often the files are checked once something [waits](Reloading::wait_until) for a change.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 type Load<T> = dyn Fn() -> Result<T, Error> + Send + Sync;
 
@@ -24,6 +28,8 @@ pub(crate) struct Reloading<T> {
     state: Mutex<State<T>>,
     reloads: AtomicU64,
     failures: AtomicU64,
+    /// The number of reloads, from the task that polls the files.
+    polled: Mutex<Option<watch::Receiver<u64>>>,
 }
 
 struct State<T> {
@@ -66,6 +72,7 @@ impl<T> Reloading<T> {
             state,
             reloads: AtomicU64::new(0),
             failures: AtomicU64::new(0),
+            polled: Mutex::default(),
         })
     }
 
@@ -122,6 +129,45 @@ impl<T> Reloading<T> {
                 }
                 state.last_failure = Some((error, Instant::now()));
             }
+        }
+    }
+}
+
+impl<T: Send + Sync + 'static> Reloading<T> {
+    /// Resolves once the value meets `condition`, which is tested now and after each reload.
+    pub(crate) async fn wait_until(self: Arc<Self>, condition: impl Fn(&T) -> bool) {
+        loop {
+            let mut reloads = self.subscribe();
+            reloads.mark_unchanged();
+            if condition(&self.last()) {
+                return;
+            }
+            // This fails if the polling task has ended with its runtime. The next subscription starts another.
+            let _ = reloads.changed().await;
+        }
+    }
+
+    fn subscribe(self: &Arc<Self>) -> watch::Receiver<u64> {
+        let mut polled = self.polled.lock();
+        if let Some(reloads) = polled.as_ref().filter(|reloads| reloads.has_changed().is_ok()) {
+            return reloads.clone();
+        }
+        let (sender, reloads) = watch::channel(self.reloads());
+        tokio::spawn(Self::poll_files(Arc::downgrade(self), sender));
+        polled.insert(reloads).clone()
+    }
+
+    /// Runs until the value is dropped.
+    async fn poll_files(this: Weak<Self>, reloads: watch::Sender<u64>) {
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let Some(this) = this.upgrade() else { return };
+            let checked = tokio::task::spawn_blocking(move || {
+                this.current();
+                this.reloads()
+            });
+            let Ok(count) = checked.await else { return };
+            reloads.send_if_modified(|known| std::mem::replace(known, count) != count);
         }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Handshakes are limited in duration and number, and stalled ones never block new ones. Only a verified certificate is
 //! returned to the caller. Session resumption is disabled, so every connection is checked against the current files.
-//! Established connections stay open when the files change.
+//! Established connections stay open when the files change, unless their certificate is [revoked](Server::revocable).
 
 use crate::certificate::{Certificate, decode};
 use crate::client_ca::{ClientCa, TenantChain, TenantVerifier};
@@ -10,9 +10,10 @@ use crate::handshake::{Counts, HandshakeError, Reason};
 use crate::handshake_limit::HandshakeLimiter;
 use crate::log_limit::LogLimit;
 use crate::reload::Reloading;
+use crate::revocable::{Revocable, is_revocation};
 use crate::verify::{Allowed, Verifier};
 use crate::{Error, Expiry, KeyPair, Policy, address, files};
-use rustls::pki_types::CertificateDer;
+use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{Acceptor, NoServerSessionStorage, ResolvesServerCert, WebPkiClientVerifier};
 use rustls::sign::SingleCertAndKey;
@@ -85,7 +86,7 @@ pub struct Accepted<I> {
 
 struct Inner {
     options: ServerOptions,
-    config: Reloading<Loaded>,
+    config: Arc<Reloading<Loaded>>,
     limiter: HandshakeLimiter,
     counts: Counts,
     log_limit: LogLimit,
@@ -111,7 +112,7 @@ impl Server {
             watched.extend(trusted.iter().chain(crl).cloned());
         }
         let loading = options.clone();
-        let config = Reloading::new(options.subject, watched, move || load(&loading))?;
+        let config = Arc::new(Reloading::new(options.subject, watched, move || load(&loading))?);
         let inner = Inner {
             options,
             config,
@@ -222,6 +223,29 @@ impl Server {
             return Err(HandshakeError::new(Reason::WrongAddress, message));
         }
         Ok(Accepted { stream, certificate, tenant_chain: tenant.and_then(|verifier| verifier.chain()) })
+    }
+
+    /// Makes an accepted stream fail once the revocation list names its client's certificate.
+    #[doc(hidden)]
+    pub fn revocable<I>(&self, stream: TlsStream<I>) -> Revocable<TlsStream<I>> {
+        let has_list = matches!(self.inner.options.clients, ClientCertificates::Required { crl: Some(_), .. });
+        let chain = stream.get_ref().1.peer_certificates().filter(|_| has_list).and_then(<[_]>::split_first);
+        let revoked = chain.map(|(leaf, intermediates)| {
+            let (leaf, intermediates) = (leaf.clone(), intermediates.to_vec());
+            let config = Arc::clone(&self.inner.config);
+            let subject = self.inner.options.subject;
+            // At a later time, the certificate's expiry would hide its revocation.
+            let accepted = UnixTime::now();
+            async move {
+                let is_revoked = |loaded: &Loaded| {
+                    is_revocation(&loaded.verifier.verify_client_cert(&leaf, &intermediates, accepted))
+                };
+                config.wait_until(is_revoked).await;
+                let common_name = Certificate::parse(&leaf).ok().and_then(|certificate| certificate.common_name);
+                tracing::warn!(subject, common_name, "closed a connection whose certificate was revoked");
+            }
+        });
+        Revocable::new(stream, revoked)
     }
 
     fn record_rejection(&self, error: &HandshakeError, remote: Option<SocketAddr>) {

@@ -32,7 +32,7 @@ impl Node {
         &self,
         request: KeyspaceRecoverRequest,
     ) -> Result<KeyspaceRecoverResponse, KeyspaceError> {
-        self.check_manager()?;
+        self.check_manager().await?;
         let mut response = keyspace_command::recover_keyspace(&self.running().fleet, &request).await?;
         let deadline = Instant::now() + RECOVERY_TIMEOUT;
         while !request.dry_run && response.keyspace.is_none() {
@@ -52,7 +52,7 @@ impl Node {
     /// # Errors
     /// [`Error::MemberNotFound`]; [`KeyspaceError::Invalid`] if no voter could remain; no leader in time.
     pub async fn scale_down(&self, leaving: &[MemberId]) -> Result<ScaleDownResponse, KeyspaceError> {
-        self.check_manager()?;
+        self.check_manager().await?;
         let mut request = ScaleDownRequest::default();
         request.member_ids = leaving.iter().map(|id| id.get()).collect();
         let ids = request.member_ids.clone();

@@ -164,7 +164,8 @@ impl Keyspace {
 
     /// Opens a watch stream, which delivers the messages of many watchers in a single order.
     ///
-    /// Unlike [`Keyspace::watch`], this is not forwarded: the stream ends when this member has no replica.
+    /// Unlike [`Keyspace::watch`], this is not forwarded: the stream ends when this member has no replica. It checks no
+    /// permissions either, so do not open it for a client.
     pub fn watch_stream(&self) -> (WatchControl, WatchStream) {
         if let Some(local) = self.running_replica() {
             return local.watch_stream();

@@ -47,7 +47,7 @@ impl Node {
         &self,
         mut request: KeyspaceDeleteRequest,
     ) -> Result<KeyspaceDeleteResponse, KeyspaceError> {
-        self.check_manager()?;
+        self.check_manager().await?;
         let fleet = self.fleet();
         request.purge = Some(request.purge());
         // A deletion that is bound to fail must not pause the keyspace.
@@ -108,7 +108,7 @@ impl Node {
         &self,
         mut request: KeyspaceUndeleteRequest,
     ) -> Result<KeyspaceUndeleteResponse, KeyspaceError> {
-        self.check_manager()?;
+        self.check_manager().await?;
         if request.new_name.is_empty() {
             request.new_name.clone_from(&request.name);
         }

@@ -119,7 +119,7 @@ impl Node {
         replaced: Option<Replaced>,
     ) -> Result<KeyspaceUpload, KeyspaceError> {
         if let Some(replaced) = replaced {
-            self.check_manager()?;
+            self.check_manager().await?;
             restore.settings = self.settings_of_replaced(name, replaced).await?;
         }
         Ok(KeyspaceUpload { replaced, ..self.begin_upload(name, restore, true).await? })
@@ -131,7 +131,7 @@ impl Node {
         restore: KeyspaceRestore,
         is_migration: bool,
     ) -> Result<KeyspaceUpload, KeyspaceError> {
-        self.check_manager()?;
+        self.check_manager().await?;
         self.default.check_not_lost().await?;
         let KeyspaceRestore { settings, root_password, revision_bump, skip_hash_check } = restore;
         let revision_bump = if revision_bump == BUMP_BY_CLOCK {

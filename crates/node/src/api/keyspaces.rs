@@ -1,7 +1,7 @@
 //! Selects and manages named keyspaces.
 
 use super::local::LocalKeyspace;
-use crate::api::{Keyspace, Node};
+use crate::api::{Confirmation, Keyspace, Node};
 use crate::cluster::catalog::has_keyspaces;
 use crate::cluster::membership;
 use crate::common::error::Error;
@@ -47,13 +47,13 @@ impl Node {
     }
 
     /// As [`Node::check_manager`], for calls that also work while the member is held out of service.
-    pub(super) fn check_observer(&self) -> Result<(), Error> {
-        self.check_cluster_admin()?;
+    pub(super) async fn check_observer(&self, confirmation: Confirmation) -> Result<(), Error> {
+        self.confirm_cluster_admin(confirmation).await?;
         self.default.check_intact()
     }
 
-    pub(super) fn check_manager(&self) -> Result<(), Error> {
-        self.check_cluster_admin()?;
+    pub(super) async fn check_manager(&self) -> Result<(), Error> {
+        self.confirm_cluster_admin(Confirmation::Required).await?;
         self.default.check_running()
     }
 
@@ -86,7 +86,7 @@ impl Node {
         settings: KeyspaceSettings,
         root_password: Option<PasswordHash>,
     ) -> Result<KeyspaceStatus, KeyspaceError> {
-        self.check_manager()?;
+        self.check_manager().await?;
         self.default.check_not_lost().await?;
         self.fleet().keyspaces.check_members_allow(&settings).await?;
         let root_password_hash = root_password.map(|hash| hash.expose().to_owned().into()).unwrap_or_default();
@@ -124,7 +124,7 @@ impl Node {
         name: &str,
         settings: KeyspaceSettings,
     ) -> Result<KeyspaceStatus, KeyspaceError> {
-        self.check_manager()?;
+        self.check_manager().await?;
         self.fleet().keyspaces.check_members_allow(&settings).await?;
         let mut request = KeyspaceUpdateRequest::default();
         request.name = name.to_owned();
@@ -138,7 +138,7 @@ impl Node {
     /// # Errors
     /// The caller lacks the root role of the default keyspace.
     pub async fn keyspaces(&self) -> Result<Vec<KeyspaceStatus>, KeyspaceError> {
-        self.check_observer()?;
+        self.check_observer(Confirmation::IfStale).await?;
         self.refresh_catalog().await;
         self.fleet().statuses.list(None).await
     }
@@ -159,7 +159,7 @@ impl Node {
     /// # Errors
     /// [`KeyspaceError::NotFound`]; as [`Node::keyspaces`].
     pub async fn keyspace_status(&self, name: &str) -> Result<KeyspaceStatus, KeyspaceError> {
-        self.check_observer()?;
+        self.check_observer(Confirmation::IfStale).await?;
         let updated = self.update_catalog().await;
         let status = self.status_of(name).await;
         if matches!(status, Err(KeyspaceError::NotFound(_))) {
@@ -177,7 +177,7 @@ impl Node {
     /// # Errors
     /// [`Error::MemberNotFound`]; no leader in time.
     pub async fn set_draining(&self, id: MemberId, is_draining: bool) -> Result<MemberDrainResponse, KeyspaceError> {
-        self.check_manager()?;
+        self.check_manager().await?;
         let mut request = MemberDrainRequest::default();
         request.member_id = id.get();
         request.cancel = !is_draining;
@@ -271,7 +271,8 @@ impl Node {
 
     fn with_replica(&self, replica: Arc<Replica>) -> Self {
         let caller = self.caller_in(replica.group.state.keyspace_id);
-        Self { default: LocalKeyspace { running: self.default.running.clone(), replica, caller } }
+        let is_confirmed = self.is_confirmed && Arc::ptr_eq(&replica, &self.default.replica);
+        Self { default: LocalKeyspace { running: self.default.running.clone(), replica, caller }, is_confirmed }
     }
 
     fn caller_in(&self, keyspace: KeyspaceId) -> Caller {

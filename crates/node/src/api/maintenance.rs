@@ -1,7 +1,7 @@
 //! Status, alarms, hashes, defragmentation and snapshots.
 
 use super::unexpected_reply;
-use crate::api::{MaintenanceProgress, Node, Status, WithHeader};
+use crate::api::{Confirmation, MaintenanceProgress, Node, Status, WithHeader};
 use crate::cluster::membership;
 use crate::common::error::Error;
 use crate::keyspace::Written;
@@ -81,7 +81,7 @@ impl Node {
     /// [`Rejection::Compacted`], [`Rejection::FutureRevision`].
     pub async fn hash_kv(&self, revision: Revision) -> Result<WithHeader<HashKv>, Error> {
         self.default.check_running()?;
-        self.default.check_root()?;
+        self.confirm_root(Confirmation::IfStale).await?;
         let body = self.default.replica.hashing.unthrottled(revision).await;
         self.group().state.check_has_data()?;
         Ok(self.response(body?))
@@ -96,7 +96,7 @@ impl Node {
     #[cfg_attr(not(api_check), doc(hidden))]
     pub async fn compaction_hash(&self, revision: Revision) -> Result<Option<WithHeader<HashKv>>, Error> {
         self.default.check_running()?;
-        self.default.check_root()?;
+        self.confirm_root(Confirmation::IfStale).await?;
         Ok(self.default.replica.hashing.of_compaction(revision).await?.map(|body| self.response(body)))
     }
 
@@ -106,7 +106,7 @@ impl Node {
     /// [`Error::Fatal`] if the disk fails.
     pub async fn defragment(&self) -> Result<WithHeader<()>, Error> {
         self.default.check_running()?;
-        self.default.check_root()?;
+        self.confirm_root(Confirmation::Preferred).await?;
         let state = self.group().state.clone();
         let progress = self.default.replica.defragmentation.clone();
         let work = move |_: &dyn Fn() -> bool| {
@@ -142,7 +142,7 @@ impl Node {
     /// [`Error::Fatal`] if the disk fails; [`Error::TooManyHeavy`] if too many full scans are running.
     pub async fn snapshot(&self) -> Result<SnapshotReader, Error> {
         self.default.check_running()?;
-        self.default.check_root()?;
+        self.confirm_root(Confirmation::Preferred).await?;
         self.default.check_not_lost().await?;
         let state = self.group().state.clone();
         let open = move |is_canceled: &dyn Fn() -> bool| SnapshotReader::new(state.export_data()?, is_canceled);

@@ -1,6 +1,6 @@
 //! Membership changes, leadership transfer, member health and downgrades.
 
-use crate::api::{Node, WithHeader};
+use crate::api::{Confirmation, Node, WithHeader};
 use crate::cluster::health::MemberHealth;
 use crate::cluster::membership::{self, ChangeOutcome};
 use crate::cluster::{Member, health};
@@ -94,6 +94,12 @@ impl Node {
         }
     }
 
+    /// As [`Node::check_cluster_admin`], also according to a current replica.
+    pub(super) async fn confirm_cluster_admin(&self, confirmation: Confirmation) -> Result<(), Error> {
+        self.check_cluster_admin()?;
+        self.confirm_root(confirmation).await
+    }
+
     /// Submits a membership change to the leader and waits until this member has applied it.
     fn member_change(&self, change: Change) -> BoxFuture<'_, Result<Changed, Error>> {
         // Unboxed, this would be compiled again in each crate that awaits it.
@@ -102,7 +108,7 @@ impl Node {
 
     async fn submit_member_change(&self, change: Change) -> Result<Changed, Error> {
         self.default.reject_on_learner()?;
-        self.check_cluster_admin()?;
+        self.confirm_cluster_admin(Confirmation::Required).await?;
         let group = self.group();
         if let (Change::Remove(id), Some(agent)) = (&change, &self.running().autopilot) {
             agent.retire(group, MemberId::new(*id)).await;
@@ -191,7 +197,7 @@ impl Node {
     /// # Errors
     /// [`Error::NotLeader`], [`Error::BadLeaderTransferee`], [`Error::LeaderTransferTimeout`].
     pub async fn move_leader(&self, target: MemberId) -> Result<(), Error> {
-        self.default.check_root()?;
+        self.confirm_root(Confirmation::Required).await?;
         let group = self.group();
         if !group.role().is_leader {
             return Err(Error::NotLeader);
@@ -252,7 +258,7 @@ impl Node {
     #[cfg_attr(not(api_check), doc(hidden))]
     pub async fn downgrade(&self, request: Downgrade) -> Result<WithHeader<ClusterVersion>, Error> {
         self.default.reject_on_learner()?;
-        self.check_cluster_admin()?;
+        self.confirm_cluster_admin(Confirmation::Required).await?;
         let group = self.group();
         let version = group.cluster_version().await.map_err(|_| Rejection::VersionUnknown)?;
         group.linearize().await?;

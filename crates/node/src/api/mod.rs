@@ -30,6 +30,7 @@ mod usage;
 pub mod wire;
 
 pub use builder::NodeBuilder;
+pub use forward::Confirmation;
 pub use keyspace::Keyspace;
 pub use keyspace_restore::{KeyspaceRestore, KeyspaceUpload, Replaced, RestoredKeyspace};
 pub use leases::LeaseRenewer;

@@ -29,6 +29,8 @@ use tokio::runtime::RuntimeMetrics;
 pub struct Node {
     /// The default keyspace, unless [`Node::in_keyspace`] has selected another.
     pub(super) default: LocalKeyspace,
+    /// See [`Node::on_behalf_of_confirmed`].
+    pub(super) is_confirmed: bool,
 }
 
 impl Node {
@@ -61,7 +63,8 @@ impl Node {
         let settings = Settings::new(config, options, env.authenticates_peers())?;
         let running = lifecycle::start(Arc::new(settings), env).await?;
         super::forward::accept_calls(&running);
-        Ok(Self { default: LocalKeyspace { replica: running.fleet.default.clone(), running, caller: Caller::System } })
+        let default = LocalKeyspace { replica: running.fleet.default.clone(), running, caller: Caller::System };
+        Ok(Self { default, is_confirmed: false })
     }
 
     /// The default keyspace, or the one [selected](Node::in_keyspace), with the permissions of this handle's caller.
@@ -78,7 +81,7 @@ impl Node {
     /// Returns a handle to the same node that has the permissions of `caller`.
     #[must_use]
     pub fn on_behalf_of(&self, caller: Caller) -> Self {
-        Self { default: self.default.with_caller(caller) }
+        Self { default: self.default.with_caller(caller), is_confirmed: false }
     }
 
     /// The caller that this handle acts for.

@@ -1,6 +1,6 @@
 //! Recovers the cluster from a lost quorum or a split brain, and manages the trash.
 
-use crate::api::{KeyspaceRestore, Node};
+use crate::api::{Confirmation, KeyspaceRestore, Node};
 use crate::common::error::Error;
 use crate::fleet::KeyspaceError;
 use quorate_proto::fleet_v1::{TrashRestore, UploadBegin};
@@ -40,7 +40,7 @@ impl Node {
     /// if the members changed meanwhile. A keyspace that cannot be recovered is no error, but has an
     /// [obstacle](crate::KeyspaceRecovery::obstacle).
     pub async fn recover(&self, request: RecoverRequest) -> Result<RecoverResponse, KeyspaceError> {
-        self.check_observer()?;
+        self.check_observer(Confirmation::Preferred).await?;
         let coordinator = self.running().recovery.coordinator.clone();
         let mut stopped = self.running().stopped.subscribe();
         let task = self.running().runtime.spawn(async move {
@@ -58,7 +58,7 @@ impl Node {
     /// # Errors
     /// The caller lacks the root role.
     pub async fn trash(&self) -> Result<TrashListResponse, KeyspaceError> {
-        self.check_observer()?;
+        self.check_observer(Confirmation::IfStale).await?;
         self.refresh_catalog().await;
         Ok(self.running().recovery.trash.list().await?)
     }
@@ -74,7 +74,7 @@ impl Node {
         name: &str,
         restore: KeyspaceRestore,
     ) -> Result<KeyspaceStatus, KeyspaceError> {
-        self.check_manager()?;
+        self.check_manager().await?;
         let KeyspaceRestore { settings, root_password, revision_bump, skip_hash_check } = restore;
         let request = TrashRestore {
             id: id.to_owned(),
@@ -96,7 +96,7 @@ impl Node {
     /// # Errors
     /// The caller lacks the root role; [`KeyspaceError::Invalid`] if an entry is not found, and then none is purged.
     pub async fn purge_trash(&self, ids: &[String]) -> Result<TrashPurgeResponse, KeyspaceError> {
-        self.check_observer()?;
+        self.check_observer(Confirmation::Preferred).await?;
         self.refresh_catalog().await;
         self.running().recovery.trash.purge(ids).await
     }

@@ -24,5 +24,6 @@ pub(super) async fn accept(
     stream: impl ByteStream + 'static,
     from: Option<SocketAddr>,
 ) -> io::Result<Box<dyn ByteStream>> {
-    Ok(Box::new(tls.accept(stream, from).await.map_err(io::Error::other)?.0))
+    let (stream, _) = tls.accept(stream, from).await.map_err(io::Error::other)?;
+    Ok(Box::new(tls.revocable(stream)))
 }

@@ -121,6 +121,12 @@ impl Group {
         self.known_commit_index().saturating_sub(self.state.applied().index) > BACKLOG_ENTRIES
     }
 
+    /// Whether this replica has a reason to think that it lacks more than the entries in flight.
+    pub(crate) fn may_be_stale(&self) -> bool {
+        let is_behind = self.is_apply_waiting() || self.has_backlog() || self.is_receiving_snapshot();
+        is_behind || !self.has_leader() || self.is_disk_full() || self.is_relieved()
+    }
+
     /// Whether a member lacks entries of this leader, and has acknowledged none for a while.
     pub(crate) fn is_follower_stalled(&self, member: MemberId) -> bool {
         self.progress.lock().followers.get(&member).is_some_and(|follower| self.is_stall(follower.length))

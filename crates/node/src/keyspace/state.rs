@@ -69,6 +69,8 @@ pub(crate) struct GroupState {
     applied_micros: AtomicU64,
     /// The log index of the last applied membership.
     membership_index: watch::Sender<u64>,
+    /// Signaled after users, roles or the authentication switch may have changed.
+    auth_changes: watch::Sender<()>,
     /// Signaled when space in the write buffer is freed.
     pub(super) write_buffer_freed: Notify,
     /// Signaled when the write buffer has data to write back.
@@ -177,6 +179,7 @@ impl GroupState {
             applied_index: AtomicU64::new(applied.index),
             applied_micros: AtomicU64::new(0),
             membership_index: watch::Sender::new(0),
+            auth_changes: watch::Sender::new(()),
             write_buffer_freed: Notify::new(),
             write_back_wanted: Notify::new(),
             wakeup_bytes: AtomicUsize::new(0),
@@ -281,6 +284,11 @@ impl GroupState {
     /// Subscribes to membership changes. The value is the log index.
     pub(crate) fn watch_membership(&self) -> watch::Receiver<u64> {
         self.membership_index.subscribe()
+    }
+
+    /// Subscribes to changes of users, roles and the authentication switch.
+    pub(crate) fn watch_auth(&self) -> watch::Receiver<()> {
+        self.auth_changes.subscribe()
     }
 
     /// Waits until the log is applied up to `index`.
@@ -503,6 +511,10 @@ impl ApplyHooks for GroupState {
     ) {
         self.apply_leases(system);
         self.apply_tokens(system);
+        // Every change of a user or a role advances the auth revision.
+        if system.iter().any(|change| matches!(change, SystemChange::AuthSet { .. })) {
+            self.auth_changes.send_replace(());
+        }
         self.record_applied(log_id);
         records.iter().for_each(|records| self.count(records));
         // Publish after commit, so that a read triggered by an event sees the change.
@@ -559,6 +571,7 @@ impl ApplyHooks for GroupState {
         }
         // The snapshot may have skipped entries that invalidated tokens, so clients must authenticate again.
         self.tokens.clear();
+        self.auth_changes.send_replace(());
         self.record_applied(log_id);
         self.membership_index.send_replace(log_id.index);
         self.waiters.fail_sent(&Error::TimeoutLeaderFailure);

@@ -3,12 +3,14 @@
 
 use crate::auth::{Credentials, DirectCaller, Password, certificate_user};
 use crate::grpc::admission::Admission;
+use crate::grpc::rights::AuthVersion;
 use crate::grpc::routing::Selected;
 use crate::grpc::{Budget, Rule, SharedState};
 use crate::request::connection::Remote;
+use crate::request::method::Method;
 use crate::request::status::{rejected, status};
 use http::HeaderValue;
-use quorate_core::{Caller, Rejection};
+use quorate_core::{AuthState, Caller, Rejection};
 use quorate_node::{Error, LocalKeyspace, Node};
 use std::ops::Deref;
 use std::sync::Arc;
@@ -54,7 +56,7 @@ impl RequestContext {
     ) -> Self {
         let (system, client_urls) =
             selected.map_or_else(|| (shared.system.clone(), None), |it| (it.system, it.client_urls));
-        let node = system.on_behalf_of(Caller::Anonymous);
+        let node = system.on_behalf_of_confirmed(Caller::Anonymous);
         Self {
             shared,
             credentials,
@@ -92,18 +94,33 @@ impl RequestContext {
     /// # Errors
     /// As [`reauthenticate`](Self::reauthenticate).
     async fn authenticate(&mut self) -> Result<(), Status> {
-        let caller = match self.user().filter(|_| self.outlives_token) {
-            Some(name) => {
-                let auth = self.system.auth();
-                auth.check_user(self.node.caller()).map_err(rejected)?;
-                auth.authenticated_caller(name)
-            }
-            None => self.identify().await?,
+        let caller = if self.outlives_token {
+            self.current_caller(&self.system.auth()).map_err(rejected)?
+        } else {
+            self.identify().await?
         };
         if caller != *self.node.caller() {
-            self.node = self.system.on_behalf_of(caller);
+            self.node = self.system.on_behalf_of_confirmed(caller);
         }
         Ok(())
+    }
+
+    /// The client of an open call, with its permissions in `auth`. If the call began while authentication was off, only
+    /// a certificate can name its user.
+    ///
+    /// # Errors
+    /// Fails if the user was deleted or has a new password.
+    pub fn current_caller(&self, auth: &AuthState) -> Result<Caller, Rejection> {
+        let Some(name) = self.user() else { return Ok(self.certificate_caller(auth)) };
+        auth.check_user(self.node.caller())?;
+        Ok(auth.authenticated_caller(name))
+    }
+
+    /// The user that the client's certificate names, if that is its only credential.
+    fn certificate_caller(&self, auth: &AuthState) -> Caller {
+        let Credentials::CommonName(name) = &self.credentials else { return Caller::Anonymous };
+        certificate_user(name, self.system.keyspace_name())
+            .map_or(Caller::Anonymous, |user| auth.authenticated_caller(user))
     }
 
     /// Identifies the caller. All callers are anonymous while authentication is disabled.
@@ -114,8 +131,7 @@ impl RequestContext {
         }
         match &self.credentials {
             Credentials::None => Ok(Caller::Anonymous),
-            Credentials::CommonName(name) => Ok(certificate_user(name, self.system.keyspace_name())
-                .map_or(Caller::Anonymous, |user| auth.authenticated_caller(user))),
+            Credentials::CommonName(_) => Ok(self.certificate_caller(&auth)),
             Credentials::Token(token) => {
                 self.token_caller(token).await.inspect_err(|_| self.metrics.tokens_rejected.increment())
             }
@@ -161,8 +177,29 @@ impl RequestContext {
     /// Authenticates the client and checks it against a method's rule.
     ///
     /// # Errors
-    /// As [`reauthenticate`](Self::reauthenticate) and [`Rule::check`].
-    pub async fn authorize(&mut self, rule: Rule) -> Result<(), Status> {
+    /// As [`reauthenticate`](Self::reauthenticate), [`Rule::check`] and [`Node::confirm_caller`].
+    pub async fn authorize(&mut self, method: Method) -> Result<(), Status> {
+        let rule = method.rule();
+        let Some(confirmation) = method.confirmation() else { return self.authorize_locally(rule).await };
+        let before = AuthVersion::of(&self.system.auth());
+        self.authorize_locally(rule).await?;
+        let auth = self.system.auth();
+        let needs_root =
+            rule == Rule::Root || method.reveals_more_to_root() && auth.check_root(self.node.caller()).is_ok();
+        let caller = match self.certificate_caller(&auth) {
+            // A certificate does not depend on this replica's state, which may lack a new password or `auth enable`.
+            Caller::User { name, .. } => Caller::User { name, auth_revision: u64::MAX },
+            Caller::System | Caller::Anonymous => self.node.caller().clone(),
+        };
+        self.system.on_behalf_of(caller).confirm_caller(needs_root, confirmation).await.map_err(status)?;
+        if AuthVersion::of(&self.system.auth()) == before {
+            return Ok(());
+        }
+        // Boxed so that it does not enlarge the future of every call.
+        Box::pin(self.authorize_locally(rule)).await
+    }
+
+    async fn authorize_locally(&mut self, rule: Rule) -> Result<(), Status> {
         self.authenticate().await?;
         if rule.check(&self.system.auth(), self.node.caller()).is_ok() {
             return Ok(());

@@ -18,6 +18,7 @@ pub mod relay;
 pub mod report;
 mod request_keys;
 mod response_memory;
+mod rights;
 mod routing;
 mod rule;
 mod service;

@@ -6,6 +6,7 @@
 
 use crate::request::method::Method;
 use quorate_core::{AuthState, Caller, Rejection};
+use quorate_node::Confirmation;
 
 /// Who may call a method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,6 +62,47 @@ impl Method {
             Self::RoleAdd | Self::RoleList | Self::RoleDelete => Rule::Root,
             Self::RoleGrantPermission | Self::RoleRevokePermission => Rule::Root,
         }
+    }
+
+    /// How the caller is confirmed against the latest users and roles, which this member may lack.
+    pub const fn confirmation(self) -> Option<Confirmation> {
+        match self {
+            Self::MemberAdd | Self::MemberRemove | Self::MemberUpdate | Self::MemberPromote => {
+                Some(Confirmation::Required)
+            }
+            Self::MoveLeader | Self::Downgrade | Self::MemberDrain | Self::ScaleDown => Some(Confirmation::Required),
+            Self::KeyspaceCreate | Self::KeyspaceUpdate | Self::KeyspaceDelete => Some(Confirmation::Required),
+            Self::KeyspaceRestore | Self::KeyspaceRecover | Self::KeyspaceUndelete => Some(Confirmation::Required),
+            Self::TrashRestore => Some(Confirmation::Required),
+            Self::Snapshot | Self::Defragment | Self::Recover | Self::TrashPurge => Some(Confirmation::Preferred),
+            Self::Status | Self::MemberList | Self::Alarm | Self::Hash | Self::HashKv => Some(Confirmation::IfStale),
+            Self::ClusterHealth | Self::ClusterOverview | Self::MaintenanceProgress => Some(Confirmation::IfStale),
+            Self::MemberZone | Self::MemberReport | Self::Top => Some(Confirmation::IfStale),
+            Self::KeyspaceList | Self::TrashList => Some(Confirmation::IfStale),
+            // These are open to every client.
+            Self::Authenticate | Self::AuthStatus | Self::HealthCheck | Self::HealthWatch => None,
+            Self::Reflection | Self::ReflectionAlpha => None,
+            // These are checked when they are applied.
+            Self::Put | Self::PutWithTtl | Self::DeleteRange | Self::Txn | Self::Compact => None,
+            Self::LeaseGrant | Self::LeaseRevoke => None,
+            Self::Lock | Self::Unlock | Self::Campaign | Self::Proclaim | Self::Resign => None,
+            Self::AuthEnable | Self::AuthDisable | Self::UserAdd | Self::UserDelete | Self::UserChangePassword => None,
+            Self::UserGrantRole | Self::UserRevokeRole | Self::RoleAdd | Self::RoleDelete => None,
+            Self::RoleGrantPermission | Self::RoleRevokePermission => None,
+            // These are checked against the state that they read, so a stale replica reveals nothing newer than its users.
+            Self::Range | Self::RangeStream | Self::Watch | Self::Leader | Self::Observe => None,
+            Self::List | Self::History | Self::Diff | Self::Usage | Self::Changes | Self::RevisionAt => None,
+            // These are checked after a read index.
+            Self::LeaseTimeToLive | Self::LeaseLeases | Self::ArchiveDiff | Self::ArchiveRead => None,
+            Self::UserGet | Self::UserList | Self::RoleGet | Self::RoleList => None,
+            // A renewal must not wait for a slow replica. A relieved one ends the stream.
+            Self::LeaseKeepAlive => None,
+        }
+    }
+
+    /// Whether any user may call the method, but it tells root more.
+    pub const fn reveals_more_to_root(self) -> bool {
+        matches!(self, Self::MemberReport | Self::ClusterOverview)
     }
 }
 

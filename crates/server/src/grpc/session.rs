@@ -2,9 +2,10 @@
 
 use super::call::Call;
 use super::context::RequestContext;
+use super::rights::Rights;
 use super::timeout::deadline_exceeded;
 use super::tracker::CallTracker;
-use super::{MessageReader, SharedState};
+use super::{MessageReader, Rule, SharedState};
 use crate::request::limits::Limiter;
 use crate::request::status::status;
 use bytes::Bytes;
@@ -39,7 +40,11 @@ impl Session {
         }
         Ok(Self {
             requests: call.reader(),
-            end: StreamEnd::new(&call.ctx, call.requires_leader, call.deadline),
+            end: StreamEnd {
+                leader_loss: call.requires_leader.then(|| LeaderLoss::new(&call.ctx)),
+                deadline: call.deadline,
+                ..StreamEnd::new(&call.ctx, call.method.rule())
+            },
             ctx: call.ctx,
             tracker,
         })
@@ -52,16 +57,16 @@ impl Session {
     pub async fn next_request(&mut self) -> Result<Option<Bytes>, Status> {
         tokio::select! {
             biased;
-            request = self.requests.next() => request,
+            request = self.requests.next() => self.end.rights.check(&self.ctx).and(request),
             failure = self.end.reached(&self.ctx) => Err(failure),
         }
     }
 }
 
-/// Conditions under which the server ends a stream: shutdown and, if the client requested them, leader loss and a
-/// deadline.
-#[derive(Default)]
+/// Conditions under which the server ends a stream: shutdown, the loss of the caller's rights and, if the client
+/// requested them, leader loss and a deadline.
 pub struct StreamEnd {
+    pub rights: Rights,
     leader_loss: Option<LeaderLoss>,
     deadline: Option<Instant>,
 }
@@ -93,8 +98,9 @@ impl LeaderLoss {
 }
 
 impl StreamEnd {
-    fn new(ctx: &RequestContext, requires_leader: bool, deadline: Option<Instant>) -> Self {
-        Self { leader_loss: requires_leader.then(|| LeaderLoss::new(ctx)), deadline }
+    /// The conditions that apply to every call.
+    pub fn new(ctx: &RequestContext, rule: Rule) -> Self {
+        Self { rights: Rights::new(ctx, rule), leader_loss: None, deadline: None }
     }
 
     /// Checks the client's deadline.
@@ -109,7 +115,7 @@ impl StreamEnd {
     }
 
     /// Resolves when the stream must end, with the reason.
-    pub async fn reached(&mut self, shared: &SharedState) -> Status {
+    pub async fn reached(&mut self, ctx: &RequestContext) -> Status {
         let leader_lost = async {
             match &mut self.leader_loss {
                 Some(loss) => loss.detected().await,
@@ -123,7 +129,8 @@ impl StreamEnd {
             }
         };
         tokio::select! {
-            () = shared.stopping.cancelled() => status(quorate_node::Error::Stopped),
+            failure = self.rights.lost(ctx) => failure,
+            () = ctx.stopping.cancelled() => status(quorate_node::Error::Stopped),
             () = leader_lost => status(quorate_node::Error::NoLeader),
             () = deadline_passed => deadline_exceeded(),
         }

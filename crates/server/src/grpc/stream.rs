@@ -9,7 +9,7 @@ use super::message::encode_with_leader;
 use super::response_memory::{RESPONSE_BYTES_UNTRACKED, track_response};
 use super::session::Session;
 use crate::request::limits::Limit;
-use crate::telemetry::audit::outcome;
+use crate::telemetry::audit::{AuditGuard, outcome};
 use crate::transport::{Body, StreamItem};
 use bytes::BytesMut;
 use futures::stream;
@@ -78,7 +78,12 @@ pub fn body<S: ResponseStream>(responses: S) -> Body {
                 Err(failure) => Err(failure),
             };
             let next = out.failure.take().map_or(next, Err);
-            let Session { ctx, tracker, .. } = responses.session();
+            let Session { ctx, tracker, end, .. } = responses.session();
+            let next = match next {
+                Ok(false) => Ok(false),
+                // INVARIANT(stream-rights): the response may be from after the caller lost its rights.
+                next => end.rights.check(ctx).and(next),
+            };
             let end = match next {
                 // Waiting for capacity would let stalled streams block all others. The check ignores whether this
                 // message fits: a revision is never split, so one that is too large now would be too large on every
@@ -120,10 +125,13 @@ where
     let requester = call.requester.clone();
     let mut session = Session::open(call)?;
     let mut message = session.requests.only().await;
+    let received = message.as_ref().ok().cloned();
+    let guard = shared.audit_log(method).map(|audit| audit.guard(&requester, method, received));
+    let mut is_overloaded = false;
     if message.is_ok() {
         message = session.ctx.admission().wait_for_rate(method.class()).await.and(message);
+        is_overloaded = message.is_err();
     }
-    let audit = shared.audit_log(method).zip(message.as_ref().ok().cloned());
     let request = message.and_then(|message| {
         session.tracker.received(&message);
         decode(message)
@@ -136,8 +144,9 @@ where
         session.tracker.fail(&failure);
         failure
     });
-    if let Some((audit, message)) = audit {
-        audit.record(&requester, method, Some(message), outcome(&result)).await;
+    match guard {
+        Some(guard) if !is_overloaded => guard.end(None, outcome(&result)).await,
+        unneeded => AuditGuard::dismiss(unneeded),
     }
     result
 }

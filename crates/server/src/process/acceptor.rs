@@ -16,10 +16,9 @@ use crate::transport::listener::{ListenSocket, Listener, PROBE_CONNECTIONS_MAX, 
 use crate::transport::{self, ConnectionPermit, SendProgress, Stream, Transport, finish_handshake, poll_on_wake};
 use quorate_endpoint::Backoff;
 use quorate_node::env;
-use quorate_tls::Accepted;
+use quorate_tls::{Accepted, Revocable};
 use std::io;
 use std::net::SocketAddr;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -241,13 +240,17 @@ impl Acceptor {
             None => name.into(),
         });
         let remote = peer.remote;
-        let mut serving = pin!(self.connection(Box::new(stream), peer, serves, permit));
-        let Some((ca, chain)) = tenant else { return serving.await };
-        tokio::select! {
-            biased;
-            () = ca.withdrawn(chain) => tracing::info!(%remote, "closed a connection whose CA its keyspace no longer trusts"),
-            () = &mut serving => {}
-        }
+        let stream: Box<dyn Stream> = match tenant {
+            Some((ca, chain)) => {
+                let withdrawn = async move {
+                    ca.withdrawn(chain).await;
+                    tracing::info!(%remote, "closed a connection whose CA its keyspace no longer trusts");
+                };
+                Box::new(Revocable::new(stream, Some(withdrawn)))
+            }
+            None => Box::new(tls.revocable(stream)),
+        };
+        self.connection(stream, peer, serves, permit).await;
     }
 
     async fn connection(self, stream: Box<dyn Stream>, peer: Connection, serves: Serves, permit: OwnedSemaphorePermit) {

@@ -203,7 +203,7 @@ impl Proxy {
         // `finish_handshake` logs failures.
         let handshake = finish_handshake(tls.accept(stream, Some(from)), self.stopping.cancelled()).await;
         if let Some(Ok((stream, _))) = handshake {
-            self.serve(Box::new(stream), Remote::Tcp(from), dispatcher).await;
+            self.serve(Box::new(tls.revocable(stream)), Remote::Tcp(from), dispatcher).await;
         }
     }
 

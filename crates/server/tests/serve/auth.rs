@@ -1,7 +1,8 @@
 //! Authentication and authorization from the client's side. Detailed permission rules are tested in the core crate.
 
 use crate::harness::{TestServer, outcome, start};
-use quorate_core::{LeaseId, Put, Rejection};
+use quorate_core::auth::PasswordHash;
+use quorate_core::{AuthCommand, KeyRange, LeaseId, Put, Rejection};
 use quorate_proto::authpb;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::auth_client::AuthClient;
@@ -22,6 +23,7 @@ use tonic::transport::Channel;
 
 const DENIED: &str = "7 etcdserver: permission denied";
 const NO_NAME: &str = "3 etcdserver: user name is empty";
+const RIGHTS_LOST: &str = "14 quorate: the caller's rights have changed; log in again";
 const BAD_TOKEN: &str = "16 etcdserver: invalid auth token";
 
 impl TestServer {
@@ -269,6 +271,13 @@ impl Contention {
         Self { lock, campaign, observed, held: vec![locked.key, leader.key.clone()], leader }
     }
 
+    /// The outcomes of ann's Lock, Campaign and Observe, which must end although root still holds both.
+    async fn ended(mut self) -> [String; 3] {
+        let all =
+            async { [self.lock.await.unwrap(), self.campaign.await.unwrap(), outcome(self.observed.message().await)] };
+        tokio::time::timeout(WAIT_TIMEOUT, all).await.expect("the calls end")
+    }
+
     /// Releases both, and returns the outcomes of ann's Lock, Campaign and Observe.
     async fn release(mut self, server: &TestServer) -> [String; 3] {
         let root = server.token("root").await;
@@ -283,15 +292,13 @@ impl Contention {
 #[tokio::test]
 async fn a_revoked_role_ends_waiters_and_observers() {
     let server = TestServer::with_users(&[]).await;
-    let mut contention = Contention::start(&server, &server.token("ann").await).await;
+    let contention = Contention::start(&server, &server.token("ann").await).await;
     let root = server.token("root").await;
     let revoke = pb::AuthUserRevokeRoleRequest { name: "ann".into(), role: "ann".into() };
     server.auth().await.user_revoke_role(with_token(Some(&root), revoke)).await.unwrap();
     let proclaim = ProclaimRequest { leader: Some(contention.leader.clone()), value: "secret".into() };
     ElectionClient::new(server.channel().await).proclaim(with_token(Some(&root), proclaim)).await.unwrap();
-    let denied = "2 etcdserver: permission denied";
-    assert_eq!(outcome(contention.observed.message().await), denied);
-    assert_eq!(contention.release(&server).await[..2], [denied; 2]);
+    assert_eq!(contention.ended().await, [RIGHTS_LOST; 3]);
     server.server.shutdown().await;
 }
 
@@ -301,7 +308,131 @@ async fn a_password_change_ends_waiters_and_observers() {
     let contention = Contention::start(&server, &server.token("ann").await).await;
     let change = pb::AuthUserChangePasswordRequest { name: "ann".into(), password: "new".into(), ..Default::default() };
     server.auth().await.user_change_password(with_token(Some(&server.token("root").await), change)).await.unwrap();
-    assert_eq!(contention.release(&server).await, ["2 etcdserver: revision of auth store is old"; 3]);
+    assert_eq!(contention.ended().await, [RIGHTS_LOST; 3]);
+    server.server.shutdown().await;
+}
+
+impl TestServer {
+    async fn change(&self, command: AuthCommand) {
+        self.server.node().auth_change(command).await.unwrap();
+    }
+
+    async fn write(&self, key: &'static str) {
+        self.server.node().put(Put { key: key.into(), ..Default::default() }).await.unwrap();
+    }
+
+    async fn open_watch(&self, token: Option<&str>, key: &'static str) -> tonic::Streaming<pb::WatchResponse> {
+        let create = pb::WatchCreateRequest { key: key.into(), ..Default::default() };
+        let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        let requests = with_token(token, tokio_stream::iter([create]));
+        let mut responses = self.watch().await.watch(requests).await.unwrap().into_inner();
+        assert!(!next(&mut responses).await.canceled);
+        responses
+    }
+}
+
+/// "ok" if the stream has another message, and otherwise its status.
+async fn next_outcome<T>(responses: &mut tonic::Streaming<T>) -> String {
+    outcome(tokio::time::timeout(WAIT_TIMEOUT, responses.next()).await.expect("a response in time").expect("a status"))
+}
+
+#[tokio::test]
+async fn a_watch_ends_when_its_user_loses_the_right_to_it() {
+    let range = KeyRange::Interval { start: "a/".into(), end: "a0".into() };
+    for change in [
+        AuthCommand::UserDelete { user: "ann".into() },
+        AuthCommand::UserChangePassword { user: "ann".into(), password: PasswordHash::new("new") },
+        AuthCommand::UserRevokeRole { user: "ann".into(), role: "ann".into() },
+        AuthCommand::RoleRevokePermission { role: "ann".into(), range },
+    ] {
+        let server = TestServer::with_users(&[]).await;
+        let ann = server.token("ann").await;
+        let mut idle = server.open_watch(Some(&ann), "a/idle").await;
+        let mut busy = server.open_watch(Some(&ann), "a/1").await;
+        server.change(change.clone()).await;
+        server.write("a/1").await;
+        assert_eq!([next_outcome(&mut busy).await, next_outcome(&mut idle).await], [RIGHTS_LOST; 2], "{change:?}");
+        server.server.shutdown().await;
+    }
+}
+
+#[tokio::test]
+async fn a_watch_ends_when_authentication_is_turned_on() {
+    let server = TestServer::with_users(&[]).await;
+    server.change(AuthCommand::Disable).await;
+    let mut responses = server.open_watch(None, "a/1").await;
+    let mut lines = crate::gateway::Stream::open_as(&server, "/v3/watch", None).await;
+    lines.send(r#"{"create_request":{"key":"YS8x"}}"#).await;
+    assert!(lines.next_line().await.contains(r#""created":true"#));
+    server.change(AuthCommand::Enable).await;
+    server.write("a/1").await;
+    assert_eq!(next_outcome(&mut responses).await, RIGHTS_LOST);
+    let line = lines.next_line().await;
+    assert!(line.contains("rights have changed"), "{line}");
+    server.server.shutdown().await;
+}
+
+#[tokio::test]
+async fn a_watch_continues_after_changes_that_leave_its_rights() {
+    let dir = tempfile::tempdir().unwrap();
+    let secret = dir.path().join("secret");
+    std::fs::write(&secret, "a test-only signing secret that is at least 64 bytes long, for HS256").unwrap();
+    let jwt = format!("--auth-token=jwt,priv-key={},sign-method=HS256,ttl=5m", secret.display());
+    for flag in ["--auth-token=simple", &jwt] {
+        let server = TestServer::with_users(&[flag]).await;
+        let mut responses = server.open_watch(Some(&server.token("ann").await), "a/1").await;
+        for change in [
+            AuthCommand::UserDelete { user: "bob".into() },
+            AuthCommand::UserGrantRole { user: "ann".into(), role: "root".into() },
+            AuthCommand::RoleDelete { role: "ann".into() },
+            AuthCommand::Disable,
+            AuthCommand::Enable,
+        ] {
+            server.change(change.clone()).await;
+            server.write("a/1").await;
+            assert_eq!(next_outcome(&mut responses).await, "ok", "{flag}: {change:?}");
+        }
+        server.server.shutdown().await;
+    }
+}
+
+#[tokio::test]
+async fn a_client_resumes_the_watches_that_it_may_keep() {
+    let server = TestServer::with_users(&[]).await;
+    server.change(AuthCommand::UserGrantRole { user: "ann".into(), role: "root".into() }).await;
+    let options = quorate_client::ConnectOptions::new().user("ann", "annpw").timeout(WAIT_TIMEOUT);
+    let client = quorate_client::Client::connect([&server.address], options).await.unwrap();
+    let mut kept = client.watch("a/1", None).await.unwrap();
+    let mut lost = client.watch("b", None).await.unwrap();
+    server.change(AuthCommand::UserRevokeRole { user: "ann".into(), role: "root".into() }).await;
+    server.write("b").await;
+    server.write("a/1").await;
+    let both = async { (kept.next().await.unwrap(), lost.next().await.unwrap()) };
+    let (kept, lost) = tokio::time::timeout(WAIT_TIMEOUT, both).await.unwrap();
+    assert_eq!(kept.unwrap().events.len(), 1);
+    assert!(lost.as_ref().unwrap_err().to_string().contains("permission denied"), "{lost:?}");
+    server.server.shutdown().await;
+}
+
+#[tokio::test]
+async fn a_snapshot_ends_when_its_user_loses_the_root_role() {
+    let server = TestServer::with_users(&[]).await;
+    server.change(AuthCommand::UserGrantRole { user: "ann".into(), role: "root".into() }).await;
+    // More than flow control lets the server send ahead.
+    for key in 0..16 {
+        let mut value = vec![0; 1 << 20];
+        rand::fill(&mut value[..]);
+        let put = Put { key: key.to_string().into(), value: value.into(), ..Default::default() };
+        server.server.node().put(put).await.unwrap();
+    }
+    let request = with_token(Some(&server.token("ann").await), pb::SnapshotRequest {});
+    let mut chunks = server.maintenance().await.snapshot(request).await.unwrap().into_inner();
+    server.change(AuthCommand::UserRevokeRole { user: "ann".into(), role: "root".into() }).await;
+    let mut last = next_outcome(&mut chunks).await;
+    while last == "ok" {
+        last = next_outcome(&mut chunks).await;
+    }
+    assert_eq!(last, RIGHTS_LOST);
     server.server.shutdown().await;
 }
 
@@ -359,7 +490,8 @@ impl TestServer {
         let stream = with_token(token, ReceiverStream::new(receiver));
         let mut responses = self.lease().await.lease_keep_alive(stream).await.unwrap().into_inner();
         async move || {
-            requests.send(pb::LeaseKeepAliveRequest { id: LEASE_OF_ANN }).await.unwrap();
+            // If the server has ended the stream, the response says why.
+            let _ = requests.send(pb::LeaseKeepAliveRequest { id: LEASE_OF_ANN }).await;
             outcome(responses.next().await.expect("a response or an error"))
         }
     }
@@ -433,7 +565,7 @@ async fn an_open_keep_alive_stream_follows_permission_changes() {
     let mut renew = server.open_keep_alive(None).await;
     assert_eq!(renew().await, "ok");
     auth.auth_enable(pb::AuthEnableRequest {}).await.unwrap();
-    assert_eq!(renew().await, NO_NAME);
+    assert_eq!(renew().await, RIGHTS_LOST);
     server.server.shutdown().await;
 }
 

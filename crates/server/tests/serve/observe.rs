@@ -70,6 +70,47 @@ async fn the_audit_log_has_every_request_and_no_value() {
 }
 
 #[tokio::test]
+async fn the_audit_log_has_the_calls_that_expire_while_they_wait() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("audit.log");
+    let server = start(&[&format!("--audit-log-path={}", path.display())]).await;
+    let mut settings = quorate_node::KeyspaceSettings::default();
+    settings.requests_per_second = Some(1);
+    server.server.node().create_keyspace("a", settings, None).await.unwrap();
+    let channel = server.channel().await;
+    let send = async |number: usize| {
+        let mut kv = pb::kv_client::KvClient::new(channel.clone());
+        let key = format!("probe/{number}");
+        if number.is_multiple_of(2) {
+            kv.put(expiring(put(&key, ""))).await.map(drop)
+        } else {
+            kv.range_stream(expiring(pb::RangeRequest { key: key.into(), ..Default::default() })).await.map(drop)
+        }
+    };
+    let outcomes = futures::future::join_all((0..8).map(send)).await;
+    assert!(outcomes.iter().any(Result::is_err), "no call has expired");
+    server.server.shutdown().await;
+    let text = std::fs::read_to_string(&path).unwrap();
+    for (number, outcome) in outcomes.iter().enumerate() {
+        // On a starved machine, the queue may count as an overload.
+        let is_rejected = outcome.as_ref().is_err_and(|status| status.code() == tonic::Code::ResourceExhausted);
+        assert_eq!(
+            text.matches(&format!("probe/{number}")).count(),
+            usize::from(!is_rejected),
+            "{outcome:?} in {text}"
+        );
+    }
+}
+
+/// A request to the keyspace `a`, with a deadline that allows only a few at one request a second.
+fn expiring<T>(message: T) -> tonic::Request<T> {
+    let mut request = tonic::Request::new(message);
+    request.metadata_mut().insert("quorate-keyspace", "a".parse().unwrap());
+    request.set_timeout(std::time::Duration::from_secs(2));
+    request
+}
+
+#[tokio::test]
 async fn responses_wait_until_the_audit_log_is_writable() {
     let dir = tempfile::tempdir().unwrap();
     let logs = dir.path().join("logs");

@@ -176,6 +176,43 @@ async fn only_revoked_certificates_are_rejected() {
 }
 
 #[tokio::test]
+async fn a_revocation_ends_only_the_open_connections_of_its_certificate() {
+    let mut fixture = Fixture::new();
+    let [alice, mallory] = ["alice", "mallory"].map(|name| fixture.ca.issue(name, &[]));
+    let crl = fixture.revoke(&[]);
+    let server = fixture.server();
+    let open = async |identity| {
+        let client = Client::new("tests", fixture.client(Some(identity))).unwrap();
+        let (ours, theirs) = duplex(1 << 16);
+        let (accepted, dialed) = tokio::join!(server.accept(theirs, None), client.connect(ours, HOST));
+        (server.revocable(accepted.unwrap().0), dialed.unwrap())
+    };
+    let (mut kept, mut alices) = open(&alice).await;
+    let (mut revoked, _mallorys) = open(&mallory).await;
+    replace(&crl, &fixture.ca.revoke(&[&mallory]));
+    let read = tokio::time::timeout(Duration::from_secs(120), revoked.read_u8()).await.unwrap();
+    assert_eq!(read.unwrap_err().kind(), std::io::ErrorKind::ConnectionAborted);
+    assert!(revoked.write_u8(1).await.is_err());
+    kept.write_u8(1).await.unwrap();
+    assert_eq!(alices.read_u8().await.unwrap(), 1);
+}
+
+#[tokio::test]
+async fn a_revocation_ends_the_open_connections_to_its_server() {
+    let mut fixture = Fixture::new();
+    let identity = fixture.ca.issue("server", &[HOST]);
+    identity.write(fixture.path(), "server");
+    let crl = Some(fixture.revoke(&[]));
+    let options = ClientOptions { crl, ..fixture.client(Some(&fixture.ca.issue("alice", &[]))) };
+    let (server, client) = (fixture.server(), Client::new("tests", options).unwrap());
+    let (ours, theirs) = duplex(1 << 16);
+    let (_accepted, dialed) = tokio::join!(server.accept(theirs, None), client.connect(ours, HOST));
+    fixture.revoke(&[&identity]);
+    let read = tokio::time::timeout(Duration::from_secs(120), dialed.unwrap().read_u8()).await.unwrap();
+    assert_eq!(read.unwrap_err().kind(), std::io::ErrorKind::ConnectionAborted);
+}
+
+#[tokio::test]
 async fn allow_list_is_enforced() {
     let mut fixture = Fixture::new();
     let alice = fixture.ca.issue("alice", &["a.example"]);

@@ -10,7 +10,10 @@ use std::time::{Duration, Instant};
 
 use quorate_client::{ConnectOptions, KeyspaceOptions};
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
-use quorate_proto::etcdserverpb::{AlarmRequest, AlarmType, CompactionRequest, DeleteRangeRequest};
+use quorate_proto::etcdserverpb::{
+    AlarmRequest, AlarmType, AuthEnableRequest, AuthUserAddRequest, AuthUserDeleteRequest, AuthUserGrantRoleRequest,
+    CompactionRequest, DefragmentRequest, DeleteRangeRequest, StatusRequest,
+};
 use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
 use quorate_tests::client::{Client, Target, bytes, prefix_end, revision};
 use quorate_tests::cluster::{Cluster, ClusterSpec};
@@ -27,6 +30,7 @@ engine_tests! {
     a_disk_fills_with_many_writes_in_flight: redb;
     a_full_leader_rejects_forwarded_writes: redb;
     one_full_member_fails_no_write_until_the_quorum_needs_it: redb;
+    a_deleted_administrator_cannot_act_through_a_full_member: redb;
     a_member_clears_its_alarm_that_is_missing_from_its_own_log: redb;
     a_move_to_a_full_member_waits_for_space_and_blocks_no_write: redb;
 }
@@ -307,6 +311,55 @@ async fn one_full_member_fails_no_write_until_the_quorum_needs_it(engines: Engin
         eventually("the member to catch up", is_healthy).await;
     }
     cluster.assert_replicas_equal().await;
+}
+
+async fn a_deleted_administrator_cannot_act_through_a_full_member(engines: Engines) {
+    let Some(cluster) = start(3, engines).await else { return };
+    let leader = cluster.wait_leader().await;
+    let full = (leader + 1) % 3;
+    let connect = async |member, user: &str| {
+        let options = ConnectOptions::new().user(user, "pw").timeout(WAIT_TIMEOUT);
+        quorate_client::Client::connect([&cluster.endpoint(member)], options).await.unwrap()
+    };
+    cluster.wait_for_flushes().await;
+    let admin = connect(leader, "root").await;
+    for name in ["root", "former"] {
+        let user = AuthUserAddRequest { name: name.into(), password: "pw".into(), ..Default::default() };
+        admin.auth().user_add(user).await.unwrap();
+        admin
+            .auth()
+            .user_grant_role(AuthUserGrantRoleRequest { user: name.into(), role: "root".into() })
+            .await
+            .unwrap();
+    }
+    admin.auth().auth_enable(AuthEnableRequest {}).await.unwrap();
+    let [root, former] = [connect(full, "root").await, connect(full, "former").await];
+    // The member must learn the tokens while it still can.
+    for client in [&root, &former] {
+        client.get("k", None).await.unwrap();
+    }
+    cluster.fill_disk_leaving(full, 40 << 20);
+    wait_relieved(&admin, "default", full).await;
+    // More than fits in the WAL's preallocated space, so that the member stops replicating.
+    cluster.fill_disk(full);
+    let value = crate::compression::incompressible(1_000_000);
+    for _ in 0..20 {
+        admin.put("large", value.clone(), None).await.unwrap();
+    }
+    admin.auth().user_delete(AuthUserDeleteRequest { name: "former".into() }).await.unwrap();
+
+    let peer_url = format!("http://{}", quorate_testkit::free_address());
+    for (call, outcome) in [
+        ("member add", former.member_add([peer_url], true).await.map(drop)),
+        ("keyspace create", former.keyspace_create("app", KeyspaceOptions::new(), None).await.map(drop)),
+        ("trash purge", former.trash_purge(&[]).await.map(drop)),
+        ("defrag", former.maintenance().defragment(DefragmentRequest {}).await.map(drop)),
+        ("status", former.maintenance().status(StatusRequest {}).await.map(drop)),
+    ] {
+        assert!(outcome.as_ref().is_err_and(quorate_client::Error::is_permission_denied), "{call}: {outcome:?}");
+    }
+    root.trash_purge(&[]).await.expect("the remaining administrator can free space");
+    root.maintenance().status(StatusRequest {}).await.unwrap();
 }
 
 /// The follower that receives the writes has free space, but is no majority without the leader, which has none.

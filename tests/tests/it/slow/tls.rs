@@ -183,6 +183,28 @@ async fn stalled_handshakes_time_out_and_do_not_block_others() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_revocation_closes_the_open_connections_of_its_certificate() {
+    let mut cluster = single(&[]);
+    if !cluster.is_quorate() {
+        return println!("etcd checks a certificate only in the handshake");
+    }
+    let mallory = cluster.ca.issue("mallory", &[]);
+    cluster.write(&mallory, "mallory");
+    let crl = cluster.dir().join("revoked.crl");
+    replace(&crl, &cluster.ca.revoke(&[]));
+    let flags = [cluster.client_flags("server"), vec![format!("--client-crl-file={}", crl.display())]].concat();
+    cluster.set_flags(0, &flags.iter().map(String::as_str).collect::<Vec<_>>());
+    cluster.spawn_all();
+    cluster.wait_healthy(0);
+    let client = connect(&cluster, client_of(&cluster, "mallory")).await;
+    client.with_timeout(WAIT_TIMEOUT).put("k", "v", None).await.unwrap();
+
+    replace(&crl, &cluster.ca.revoke(&[&mallory]));
+    eventually_blocking("the revocation", || cluster.log(0).contains("whose certificate was revoked"));
+    assert!(client.put("k", "w", None).await.is_err());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn certificates_reload_while_connections_stay_open() {
     let mut cluster = single(&[]);
     let bob = cluster.ca.issue("bob", &[]);

@@ -6,8 +6,10 @@
 
 pub(super) mod browse;
 pub(super) mod codec;
+mod confirm;
 mod serve;
 
+pub use confirm::Confirmation;
 pub(super) use serve::accept_calls;
 
 use crate::api::{Keyspace, WithHeader};

@@ -12,7 +12,7 @@ use futures::future::BoxFuture;
 use prost::Message;
 use quorate_core::{LeaseId, Op, OpReply, Revision, Txn, TxnReply};
 use quorate_proto::fleet_v1::call::Kind;
-use quorate_proto::fleet_v1::{Call, CallReply};
+use quorate_proto::fleet_v1::{Call, CallReply, ConfirmCaller};
 use std::sync::Arc;
 use tokio::time::timeout;
 
@@ -70,6 +70,7 @@ async fn dispatch(local: &LocalKeyspace, kind: Kind) -> Result<CallReply, Error>
             local.check_watch(&wire::watch_create(request))?;
             reply(local.header())
         }
+        Kind::ConfirmCaller(request) => confirm_caller(local, request).await?,
         Kind::WatchPoll(request) => poll(local, wire::watch_create(request)).await?,
         Kind::List(query) => browse::to_reply(local.list(query.key.clone(), browse::options(query)).await?),
         Kind::History(query) => browse::to_reply(local.history(query.key.clone(), browse::options(query)).await?),
@@ -86,6 +87,16 @@ async fn dispatch(local: &LocalKeyspace, kind: Kind) -> Result<CallReply, Error>
             Err(archive_refusal) => CallReply { archive_refusal, ..reply(local.header()) },
         },
     })
+}
+
+async fn confirm_caller(local: &LocalKeyspace, request: ConfirmCaller) -> Result<CallReply, Error> {
+    local.catch_up().await?;
+    if local.group().history_id() != request.timeline {
+        return Ok(codec::not_served());
+    }
+    let auth = local.auth();
+    if request.needs_root { auth.check_root(&local.caller) } else { auth.check_user(&local.caller) }?;
+    Ok(reply(local.header()))
 }
 
 fn within_limit(reply: CallReply) -> Result<CallReply, Error> {
@@ -128,7 +139,8 @@ async fn run(local: &LocalKeyspace, txn: Txn) -> Result<WithHeader<TxnReply>, Er
 /// Returns the next events. If there are none for an election timeout, returns the revision that the watch has reached,
 /// so that compaction does not overtake it.
 async fn poll(local: &LocalKeyspace, create: WatchCreate) -> Result<CallReply, Error> {
-    local.check_watch(&create)?;
+    local.check_resumed_watch(&create)?;
+    let range = create.range.clone();
     let election = local.running.config.election_timeout;
     let (control, mut stream) = local.watch_stream();
     control.create(create);
@@ -144,6 +156,8 @@ async fn poll(local: &LocalKeyspace, create: WatchCreate) -> Result<CallReply, E
             break;
         }
     }
+    // INVARIANT(stream-rights): the events may be from after the caller lost its permission.
+    local.check_continued_read(&range)?;
     let empty = reply(local.header());
     Ok(match message {
         Err(_elapsed) => empty,

@@ -11,8 +11,8 @@ impl Keyspace {
     /// Watches the key or range of keys that `options` select. Pass `None` to watch one key from now on. The
     /// [`kv`](crate::kv) module has an example.
     ///
-    /// Permissions are checked once, here. A slow reader does not delay writes; it catches up from the history. If
-    /// its replica moves or fails, the watch continues on another.
+    /// A slow reader does not delay writes; it catches up from the history. If its replica moves or fails, the watch
+    /// continues on another. It ends with [`WatchError::Node`] if its caller loses the permission or gets a new password.
     ///
     /// # Errors
     /// [`WatchError::Rejected`] for an empty range or too many watchers; [`WatchError::Node`] for an empty key, a

@@ -12,25 +12,33 @@ use quorate_core::{Caller, Revision};
 use quorate_endpoint::Backoff;
 use quorate_proto::fleet_v1::CallReply;
 use quorate_proto::fleet_v1::call::Kind;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 pub(super) struct WatchSource {
-    /// With all permissions, because the caller's are checked only when the watch is created.
     keyspace: Keyspace,
     /// Its start revision is the first that has not been delivered.
     create: WatchCreate,
-    stream: Option<WatchStream>,
+    stream: Option<LocalStream>,
     /// At most one poll. As a task, it outlasts a caller that stops waiting, which would otherwise send one each time.
     poll: JoinSet<Result<WithHeader<CallReply>, Error>>,
     last_delivery: Instant,
+}
+
+struct LocalStream {
+    messages: WatchStream,
+    auth_changes: watch::Receiver<()>,
 }
 
 impl WatchSource {
     /// Also returns the store's revision.
     pub async fn open(keyspace: &Keyspace, mut create: WatchCreate) -> Result<(Self, Revision), WatchError> {
         let (stream, revision) = match keyspace.local() {
-            Some(local) => open_stream(&local, &create).await.map(|(stream, revision)| (Some(stream), revision))?,
+            Some(local) => {
+                local.check_watch(&create)?;
+                open_stream(&local, &create).await.map(|(stream, revision)| (Some(stream), revision))?
+            }
             None => {
                 create.check().map_err(WatchError::Rejected)?;
                 let call = Kind::WatchOpen(codec::watch_to_pb(&create));
@@ -40,7 +48,7 @@ impl WatchSource {
         if create.start_revision == Revision::ZERO {
             create.start_revision = revision.next();
         }
-        let keyspace = keyspace.with_caller(Caller::System);
+        let keyspace = keyspace.clone();
         Ok((Self { keyspace, create, stream, poll: JoinSet::new(), last_delivery: Instant::now() }, revision))
     }
 
@@ -48,7 +56,22 @@ impl WatchSource {
     pub async fn next(&mut self) -> Result<WatchBatch, WatchError> {
         loop {
             let batch = if let Some(stream) = &mut self.stream {
-                let message = stream.next().await;
+                let is_checked = self.keyspace.caller != Caller::System;
+                let message = tokio::select! {
+                    biased;
+                    message = stream.messages.next() => Some(message),
+                    Ok(()) = stream.auth_changes.changed(), if is_checked => None,
+                };
+                // INVARIANT(stream-rights): the message may be from after the caller lost its permission.
+                if is_checked {
+                    let Some(local) = self.keyspace.running_replica() else {
+                        // The next source repeats the message, if the caller may still have it.
+                        self.stream = None;
+                        continue;
+                    };
+                    local.check_continued_read(&self.create.range).map_err(Error::from)?;
+                }
+                let Some(message) = message else { continue };
                 self.accept_message(message).await?
             } else if let Some(outcome) = self.poll.join_next().await {
                 self.accept_poll(outcome.unwrap_or(Err(Error::Stopped)))?
@@ -70,6 +93,7 @@ impl WatchSource {
 
     async fn resume(&mut self) -> Result<(), WatchError> {
         if let Some(local) = self.keyspace.local()
+            && local.check_resumed_watch(&self.create).is_ok()
             && let Ok((stream, _)) = open_stream(&local, &self.create).await
         {
             self.stream = Some(stream);
@@ -124,13 +148,15 @@ impl WatchSource {
     }
 }
 
-async fn open_stream(local: &LocalKeyspace, create: &WatchCreate) -> Result<(WatchStream, Revision), WatchError> {
+async fn open_stream(local: &LocalKeyspace, create: &WatchCreate) -> Result<(LocalStream, Revision), WatchError> {
     local.check_not_lost().await?;
-    local.check_watch(create)?;
-    let (control, mut stream) = local.watch_stream();
+    let mut auth_changes = local.watch_auth();
+    // Covers a change since the caller was checked.
+    auth_changes.mark_changed();
+    let (control, mut messages) = local.watch_stream();
     control.create(create.clone());
-    match stream.next().await {
-        Some(WatchMessage::Created { revision, .. }) => Ok((stream, revision)),
+    match messages.next().await {
+        Some(WatchMessage::Created { revision, .. }) => Ok((LocalStream { messages, auth_changes }, revision)),
         Some(WatchMessage::Refused { reason, .. }) => Err(WatchError::Rejected(reason)),
         Some(other) => Err(unexpected_reply(&other).into()),
         None => Err(Error::Stopped.into()),

@@ -37,10 +37,7 @@ impl LocalKeyspace {
         let view = self.group().state.data_view()?;
         let auth = view.auth();
         let caller = &self.caller;
-        // An anonymous renewer predates authentication. It stays open, with no permission on any key.
-        if *caller != Caller::Anonymous {
-            auth.check_user(caller)?;
-        }
+        auth.check_user(caller)?;
         let mut checked = BTreeSet::new();
         for (index, &id) in ids.iter().enumerate() {
             if checked.insert(id)
@@ -127,9 +124,12 @@ impl LocalKeyspace {
         self.check_not_lost().await?;
         self.auth().check_user(&self.caller)?;
         let leases = self.group().lease_list().await?;
-        if self.check_root().is_err() {
-            // The list is the leader's, so this member may not have the keys yet.
+        if self.caller != Caller::System {
+            // The list is the leader's, so this member may not have its keys or the latest users yet.
             self.group().linearize().await?;
+        }
+        if self.check_root().is_err() {
+            self.auth().check_user(&self.caller)?;
             let view = self.group().state.data_view()?;
             let auth = view.auth();
             for &id in &leases {

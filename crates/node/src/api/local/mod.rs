@@ -56,6 +56,21 @@ impl LocalKeyspace {
         self.auth().check_read(&self.caller, range)
     }
 
+    /// As [`Self::check_read`], for a watch that is already open. A change to other users or roles does not fail it.
+    pub(super) fn check_continued_read(&self, range: &KeyRange) -> Result<(), Rejection> {
+        let auth = self.auth();
+        auth.check_user(&self.caller)?;
+        match &self.caller {
+            Caller::User { name, .. } => auth.check_read(&auth.authenticated_caller(name), range),
+            Caller::System | Caller::Anonymous => auth.check_read(&self.caller, range),
+        }
+    }
+
+    /// Signaled after users, roles or the authentication switch may have changed.
+    pub fn watch_auth(&self) -> tokio::sync::watch::Receiver<()> {
+        self.group().state.watch_auth()
+    }
+
     pub fn header(&self) -> Header {
         self.header_at(self.group().state.store.revision())
     }
@@ -106,6 +121,12 @@ impl LocalKeyspace {
         self.check_running()?;
         self.check_serves_data()?;
         Ok(self.check_read(&create.range)?)
+    }
+
+    pub(super) fn check_resumed_watch(&self, create: &WatchCreate) -> Result<(), Error> {
+        self.check_running()?;
+        self.check_serves_data()?;
+        Ok(self.check_continued_read(&create.range)?)
     }
 
     pub(super) async fn write(&self, command: Command) -> Result<Written, Error> {

@@ -6,6 +6,7 @@ use crate::grpc::tracker::CallTracker;
 use crate::grpc::txn_scan::check_txn_ops;
 use crate::request::method::{Kind, Method};
 use crate::request::status::unknown;
+use crate::telemetry::audit::AuditGuard;
 use crate::transport::Body;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,9 +18,8 @@ const REJECTED_READ_TIMEOUT: Duration = Duration::from_millis(100);
 
 pub fn authorization(inner: impl Handler<Box<Call>, Body>) -> impl Handler<Box<Call>, Body> {
     service_fn(move |mut call: Box<Call>| async move {
-        let rule = call.method.rule();
-        if rule.needs_authentication() {
-            let authorized = call.ctx.authorize(rule).await;
+        if call.method.rule().needs_authentication() {
+            let authorized = authorize(&mut call).await;
             call.requester.user = call.ctx.user().map(str::to_owned);
             if let Err(failure) = authorized {
                 return Err(Box::pin(reject(call, failure)).await);
@@ -27,6 +27,21 @@ pub fn authorization(inner: impl Handler<Box<Call>, Body>) -> impl Handler<Box<C
         }
         inner.oneshot(call).await
     })
+}
+
+/// This may wait for a password check or for other members, so it audits a call that is given up meanwhile.
+async fn authorize(call: &mut Call) -> Result<(), Status> {
+    if call.method.confirmation().is_some() {
+        // A confirmation waits for a leader.
+        call.check_leader()?;
+    }
+    let Call { ctx, requester, method, .. } = call;
+    let shared = ctx.audit_log(*method).is_some().then(|| Arc::clone(ctx.shared()));
+    let audit = shared.as_ref().and_then(|shared| shared.audit_log(*method));
+    let waiting = audit.map(|audit| audit.guard(requester, *method, None));
+    let authorized = ctx.authorize(*method).await;
+    AuditGuard::dismiss(waiting);
+    authorized
 }
 
 /// Counts and audits a call that failed authorization, and returns the client's error.

@@ -15,6 +15,7 @@ use super::{BoxedRequest, SharedState, Source, error_response, reject};
 use crate::request::connection::{Connection, Scope};
 use crate::request::method::Method;
 use crate::request::status::keyspace_status;
+use crate::telemetry::audit::{AuditGuard, Requester};
 use crate::transport::Body;
 use forward::Forward;
 use http::{HeaderName, HeaderValue, Request, Response};
@@ -25,7 +26,7 @@ use quorate_node::{DEFAULT_KEYSPACE, Error, KeyspaceError, Node};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
-use tonic::Status;
+use tonic::{Code, Status};
 
 /// Marks the response to a forwarded call that was not executed, so that another member can be tried.
 const NOT_SERVED_HEADER: HeaderName = HeaderName::from_static("quorate-not-served");
@@ -78,7 +79,7 @@ pub(super) async fn route(shared: &Arc<SharedState>, method: Method, origin: &Or
             Routed::Responded(response)
         }
         // Boxed so that it does not enlarge the future of the calls that are executed here.
-        Ok(Location::Elsewhere(members)) => Box::pin(forward(shared, method, origin, *request, members))
+        Ok(Location::Elsewhere(members)) => Box::pin(forward_audited(shared, method, origin, *request, members))
             .await
             .unwrap_or_else(|failure| Routed::Responded(error_response(&failure))),
         Err(failure) => Routed::Responded(reject(*request, &failure)),
@@ -113,6 +114,27 @@ async fn locate(shared: &SharedState, method: Method, keyspace: &str, is_forward
         }
         Err(error) => Err(keyspace_status(error)),
     }
+}
+
+/// The member that executes a call audits it. This one does if no member has responded when the call ends.
+async fn forward_audited(
+    shared: &Arc<SharedState>,
+    method: Method,
+    origin: &Origin,
+    request: Request<Source>,
+    members: Vec<MemberId>,
+) -> Result<Routed, Status> {
+    let Some(audit) = shared.audit_log(method) else { return forward(shared, method, origin, request, members).await };
+    let keyspace = (origin.keyspace != DEFAULT_KEYSPACE).then(|| origin.keyspace.clone());
+    let requester = Requester { connection: request.extensions().get().cloned(), user: None, keyspace };
+    let waiting = audit.guard(&requester, method, None);
+    let routed = forward(shared, method, origin, request, members).await;
+    let failure = routed.as_ref().err().filter(|failure| failure.code() != Code::ResourceExhausted).cloned();
+    match failure {
+        Some(failure) => waiting.end(None, (failure.code(), failure.message())).await,
+        None => AuditGuard::dismiss(Some(waiting)),
+    }
+    routed
 }
 
 /// Forwards the call, until a member executes it or this one has a replica.

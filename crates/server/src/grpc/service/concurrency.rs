@@ -9,11 +9,12 @@
 //! The key of a canceled waiter is removed; see [`CleanupGuard`].
 
 use super::kv;
+use crate::grpc::Rule;
 use crate::grpc::context::RequestContext;
 use crate::grpc::session::StreamEnd;
 use crate::request::class::Class;
 use crate::request::limits::{Limit, Slot};
-use crate::request::status::status;
+use crate::request::status::{status, unknown};
 use bytes::Bytes;
 use pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use pb::range_request::{SortOrder, SortTarget};
@@ -42,9 +43,15 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(120);
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
 
 /// The start and end of the key range under a name.
-pub fn range_of(name: &[u8]) -> (Bytes, Bytes) {
+fn range_of(name: &[u8]) -> (Bytes, Bytes) {
     // '0' follows '/'.
     ([name, b"/"].concat().into(), [name, b"0"].concat().into())
+}
+
+/// The keys under a name.
+pub fn keys_of(name: &[u8]) -> KeyRange {
+    let (start, end) = range_of(name);
+    KeyRange::Interval { start, end }
 }
 
 /// A request for the oldest key under a name, which is its owner.
@@ -206,18 +213,20 @@ impl Waiter {
     /// or `None` if it was deleted too.
     ///
     /// # Errors
-    /// Fails if the server shuts down or can no longer serve the request.
+    /// Fails if the caller loses its rights, or the server shuts down or can no longer serve the request.
     pub async fn wait(&self, ctx: &RequestContext) -> Result<Option<pb::ResponseHeader>, Status> {
         if self.is_owner {
             return Ok(Some(self.header));
         }
         let ctx = &ctx.outliving_token();
-        let mut end = StreamEnd::default();
-        tokio::select! {
+        let mut end = StreamEnd::new(ctx, Rule::Keys);
+        end.rights.add_read(ctx, 0, keys_of(&self.name));
+        let outcome = tokio::select! {
             biased;
-            outcome = self.wait_for_predecessors(ctx) => outcome,
+            outcome = self.wait_for_predecessors(ctx) => outcome.map_err(unknown),
             failure = end.reached(ctx) => Err(failure),
-        }
+        };
+        end.rights.check(ctx).and(outcome)
     }
 
     async fn wait_for_predecessors(&self, ctx: &RequestContext) -> Result<Option<pb::ResponseHeader>, Status> {

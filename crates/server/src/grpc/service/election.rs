@@ -2,7 +2,7 @@
 //! its proclaimed value.
 
 use super::Rpc;
-use super::concurrency::{Waiter, Watch, created_at, oldest, op, range_of, rewrite, session};
+use super::concurrency::{Waiter, Watch, created_at, keys_of, oldest, op, rewrite, session};
 use super::kv;
 use crate::grpc::context::RequestContext;
 use crate::grpc::convert;
@@ -13,15 +13,12 @@ use crate::transport::Body;
 use bytes::Bytes;
 use pb::request_op::Request::RequestDeleteRange;
 use quorate_core::{Change, KeyRange, Record, Rejection};
-use quorate_node::{Error, LocalKeyspace};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest, ProclaimResponse,
     ResignRequest, ResignResponse,
 };
-use std::future::ready;
-use std::sync::Arc;
 use tonic::Status;
 
 fn leader_key(leader: Option<LeaderKey>) -> Result<LeaderKey, Status> {
@@ -31,7 +28,7 @@ fn leader_key(leader: Option<LeaderKey>) -> Result<LeaderKey, Status> {
 pub async fn campaign(ctx: &RequestContext, request: CampaignRequest) -> Rpc<CampaignResponse> {
     let CampaignRequest { name, lease, value } = request;
     let waiter = Waiter::join(ctx, name.clone(), lease, value).await.map_err(unknown)?;
-    match waiter.wait(ctx).await.map_err(unknown)? {
+    match waiter.wait(ctx).await? {
         Some(_) => {
             let key = waiter.key.clone();
             let leader = LeaderKey { name, key, rev: waiter.revision, lease: waiter.lease };
@@ -104,12 +101,15 @@ impl ResponseStream for Observer {
     async fn next(&mut self, out: &mut Outbox) -> Result<bool, Status> {
         while out.messages == 0 {
             let Session { ctx, end, .. } = &mut self.session;
-            let shared = Arc::clone(ctx.shared());
-            let step = step(ctx, &self.name, &mut self.phase, out);
+            let is_start = matches!(self.phase, Phase::Start);
             tokio::select! {
                 biased;
-                outcome = step => outcome.map_err(unknown)?,
-                failure = end.reached(&shared) => return Err(failure),
+                outcome = step(ctx, &self.name, &mut self.phase, out) => outcome.map_err(unknown)?,
+                failure = end.reached(ctx) => return Err(failure),
+            }
+            if is_start {
+                *ctx = ctx.outliving_token();
+                end.rights.add_read(ctx, 0, keys_of(&self.name));
             }
         }
         Ok(true)
@@ -117,19 +117,14 @@ impl ResponseStream for Observer {
 }
 
 /// Advances by one phase or one batch of events. It may be canceled only if it is not called again.
-async fn step(ctx: &mut RequestContext, name: &Bytes, phase: &mut Phase, out: &mut Outbox) -> Result<(), Status> {
+async fn step(ctx: &RequestContext, name: &Bytes, phase: &mut Phase, out: &mut Outbox) -> Result<(), Status> {
     *phase = match phase {
-        Phase::Start => {
-            let following = find_leader(ctx, name, false, out).await?;
-            *ctx = ctx.outliving_token();
-            following
-        }
+        Phase::Start => find_leader(ctx, name, false, out).await?,
         Phase::Lookup => find_leader(ctx, name, true, out).await?,
         Phase::Vacant(watch) => match watch.next().await? {
             None => Phase::Lookup,
             Some((_, records)) => {
                 let Some(kv) = records.into_iter().find_map(Record::into_key_value) else { return Ok(()) };
-                check_access(ctx, name).await?;
                 let key = kv.key.clone();
                 let revision = kv.mod_revision.get();
                 send(ctx, revision, convert::key_value(kv), out);
@@ -139,7 +134,6 @@ async fn step(ctx: &mut RequestContext, name: &Bytes, phase: &mut Phase, out: &m
         Phase::Following(watch) => match watch.next().await? {
             None => Phase::Lookup,
             Some((revision, records)) => {
-                check_access(ctx, name).await?;
                 for record in records {
                     match record.change {
                         Change::Put { .. } => {
@@ -160,13 +154,6 @@ async fn step(ctx: &mut RequestContext, name: &Bytes, phase: &mut Phase, out: &m
     Ok(())
 }
 
-/// Ends the stream if the client may no longer read the election. A watch does not check that by itself.
-async fn check_access(ctx: &RequestContext, name: &Bytes) -> Result<(), Status> {
-    let (start, end) = range_of(name);
-    let check = |keyspace: LocalKeyspace, range| ready(keyspace.check_read(&range).map_err(Error::Rejected));
-    ctx.reauthenticate().await?.execute(KeyRange::Interval { start, end }, check).await
-}
-
 async fn find_leader(
     ctx: &RequestContext,
     name: &Bytes,
@@ -182,10 +169,7 @@ async fn find_leader(
             send(ctx, revision, kv, out);
             follow(ctx, key, revision)
         }
-        None => {
-            let (start, end) = range_of(name);
-            Phase::Vacant(Watch::after(ctx, revision, [KeyRange::Interval { start, end }], false))
-        }
+        None => Phase::Vacant(Watch::after(ctx, revision, [keys_of(name)], false)),
     })
 }
 

@@ -19,7 +19,7 @@ use tonic::Status;
 /// Responses are encoded this many bytes at a time, which limits the memory held for a client that does not read.
 const FLUSH_BYTES: usize = 16 << 10;
 
-/// Opens a keep-alive stream. It outlives its token, but each renewal is checked against the user's current
+/// Opens a keep-alive stream. It outlives its token but not its user, and each renewal is checked against the current
 /// permissions.
 pub fn keep_alive(session: Session) -> Body {
     let renewer = session.ctx.keyspace().lease_renewer();

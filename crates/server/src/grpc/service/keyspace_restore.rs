@@ -77,6 +77,8 @@ impl Restore {
                 break;
             }
         }
+        // The upload may have taken long, and this member may have missed the caller's deletion.
+        self.session.ctx.outliving_token().authorize(Method::KeyspaceRestore).await?;
         let restored = tokio::select! {
             restored = upload.finish() => restored.map_err(keyspace_status)?,
             failure = self.session.end.reached(&self.session.ctx) => return Err(failure),

@@ -12,7 +12,7 @@ use tonic::Status;
 
 pub async fn lock(ctx: &RequestContext, request: LockRequest) -> Rpc<LockResponse> {
     let waiter = Waiter::join(ctx, request.name, request.lease, Bytes::new()).await.map_err(unknown)?;
-    match waiter.wait(ctx).await.map_err(unknown)? {
+    match waiter.wait(ctx).await? {
         Some(header) => {
             let key = waiter.key.clone();
             waiter.keep();

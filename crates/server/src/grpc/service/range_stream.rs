@@ -16,7 +16,7 @@ use tonic::Status;
 const FIRST_CHUNK_KEYS: usize = 10;
 
 /// Reads a range as a stream of chunks.
-pub async fn range_stream(session: Session, request: pb::RangeRequest) -> Result<Body, (Session, Status)> {
+pub async fn range_stream(mut session: Session, request: pb::RangeRequest) -> Result<Body, (Session, Status)> {
     let keys_left = usize::try_from(request.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
     let request = match convert::range_request(request).and_then(check_supported) {
         Ok(request) => request,
@@ -25,8 +25,10 @@ pub async fn range_stream(session: Session, request: pb::RangeRequest) -> Result
     if !request.is_streamable() {
         return sorted_range_stream(session, request).await;
     }
+    let range = request.range.clone();
     match session.ctx.execute(request, |keyspace, request| async move { keyspace.range_chunks(request).await }).await {
         Ok(reader) => {
+            session.end.rights.add_read(&session.ctx, 0, range);
             Ok(body(RangeResponses { session, reader: Some(reader), chunk_keys: FIRST_CHUNK_KEYS, keys_left }))
         }
         Err(failure) => Err((session, failure)),

@@ -12,7 +12,7 @@ use crate::telemetry::audit::outcome;
 use crate::transport::Body;
 use bytes::Bytes;
 use prost::Message;
-use quorate_core::Revision;
+use quorate_core::{KeyRange, Revision};
 use quorate_node::{Error, WatchControl, WatchCreate, WatchEvent, WatchMessage, WatchStream};
 use quorate_proto::etcdserverpb as pb;
 use std::collections::{HashSet, VecDeque};
@@ -53,7 +53,7 @@ struct WatchResponses {
 /// A create request awaiting its response.
 enum Pending {
     /// Submitted to the node.
-    Submitted { fragment: bool },
+    Submitted { fragment: bool, range: KeyRange },
     /// Failed authorization. The response is waiting only for earlier ones.
     Denied { reason: String },
 }
@@ -130,7 +130,7 @@ impl WatchResponses {
                 self.audit(message, &authorized).await;
                 match authorized {
                     Ok(()) => {
-                        self.creates.push_back(Pending::Submitted { fragment });
+                        self.creates.push_back(Pending::Submitted { fragment, range: create.range.clone() });
                         self.control.create(create);
                     }
                     // This member cannot decide, but another might. Clients resume all watchers of a stream that ends
@@ -155,7 +155,7 @@ impl WatchResponses {
         Ok(())
     }
 
-    /// Authorizes a watcher. As in etcd, this happens only at creation.
+    /// Authorizes a new watcher. From then on, the session's [rights](crate::grpc::rights) include its range.
     ///
     /// Only a stream's first watcher can block here: once the token has been validated, this member has applied enough
     /// of the log to look it up.
@@ -164,8 +164,12 @@ impl WatchResponses {
         self.session.tracker.requester.user = None;
         let ctx = self.session.ctx.reauthenticate().await?;
         self.session.tracker.requester.user = ctx.user().map(str::to_owned);
-        ctx.execute(create.range.clone(), |keyspace, range| ready(keyspace.check_read(&range).map_err(Error::Rejected)))
-            .await
+        ctx.execute(create.range.clone(), |keyspace, range| {
+            ready(keyspace.check_read(&range).map_err(Error::Rejected))
+        })
+        .await?;
+        self.session.ctx = ctx;
+        Ok(())
     }
 
     /// Responds to the denied create requests at the head of the queue.
@@ -190,9 +194,14 @@ impl WatchResponses {
     fn send(&mut self, message: WatchMessage, out: &mut Outbox) {
         match message {
             WatchMessage::Created { watch_id, revision } => {
-                if let Some(Pending::Submitted { fragment: true }) = self.creates.pop_front() {
-                    self.fragmenting.insert(watch_id);
-                    self.stream.allow_fragments(watch_id);
+                let pending = self.creates.pop_front();
+                debug_assert!(matches!(pending, Some(Pending::Submitted { .. })), "watchers are created in order");
+                if let Some(Pending::Submitted { fragment, range }) = pending {
+                    self.session.end.rights.add_read(&self.session.ctx, watch_id, range);
+                    if fragment {
+                        self.fragmenting.insert(watch_id);
+                        self.stream.allow_fragments(watch_id);
+                    }
                 }
                 out.push(&pb::WatchResponse { created: true, ..self.response(watch_id, revision) });
                 self.send_denials(out);
@@ -214,6 +223,7 @@ impl WatchResponses {
             WatchMessage::Progress { watch_id, revision } => out.push(&self.response(watch_id, revision)),
             WatchMessage::Canceled { watch_id, revision, compact_revision } => {
                 self.fragmenting.remove(&watch_id);
+                self.session.end.rights.remove_read(watch_id);
                 let mut cancel_reason = String::new();
                 if self.stream.details().is_too_large {
                     cancel_reason = self.report_too_large(compact_revision.get() - 1);

@@ -223,6 +223,13 @@ pub struct AuditGuard<'a> {
 }
 
 impl AuditGuard<'_> {
+    /// Ends a guard that covered only a wait. A later step logs the call.
+    pub fn dismiss(guard: Option<Self>) {
+        if let Some(mut guard) = guard {
+            guard.ended = true;
+        }
+    }
+
     /// Logs the call's outcome.
     pub async fn end(mut self, reply: Option<&[u8]>, outcome: (Code, &str)) {
         let line = self.describe(reply, outcome);

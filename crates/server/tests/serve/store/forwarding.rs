@@ -56,6 +56,43 @@ async fn a_forwarded_call_has_only_its_callers_permissions() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_embedded_watch_ends_when_its_caller_loses_the_right_to_it() {
+    let pair = Pair::start().await;
+    let mut watches = Vec::new();
+    for node in &pair.nodes {
+        let keyspace = node.on_behalf_of(Caller::Anonymous).open_keyspace("app").await.unwrap();
+        watches.push(keyspace.watch("k", None).await.unwrap());
+    }
+    let holder = pair.nodes.iter().find_map(|node| node.in_keyspace("app").ok()).unwrap();
+    for command in [
+        AuthCommand::UserAdd { user: "root".into(), password: None },
+        AuthCommand::UserGrantRole { user: "root".into(), role: "root".into() },
+        AuthCommand::Enable,
+    ] {
+        holder.auth_change(command).await.unwrap();
+    }
+    let root = holder.on_behalf_of(holder.auth().authenticated_caller("root")).keyspace();
+    let mut allowed = root.watch("k", None).await.unwrap();
+    holder.auth_change(AuthCommand::RoleAdd { role: "unrelated".into() }).await.unwrap();
+    pair.local.put("k", "secret").await.unwrap();
+    for mut watch in watches {
+        assert_eq!(watch.next().await, Some(Err(WatchError::Node(Rejection::UserEmpty.into()))));
+    }
+    assert_eq!(allowed.next().await.unwrap().unwrap().events.len(), 1);
+    pair.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_a_quorum_the_local_users_decide_only_on_calls_that_need_none() {
+    let pair = Pair::start().await;
+    pair.nodes[1].shutdown().await;
+    let caller = pair.nodes[0].on_behalf_of(Caller::Anonymous);
+    assert_eq!(caller.move_leader(caller.member_id()).await, Err(Error::NoLeader));
+    caller.defragment().await.unwrap();
+    pair.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn handles_and_mirrors_end_with_their_keyspace_even_if_its_name_returns() {
     let pair = Pair::start().await;
     let mirrors = [pair.local.mirror("").await.unwrap(), pair.forwarded.mirror("").await.unwrap()];

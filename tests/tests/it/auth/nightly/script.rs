@@ -1,5 +1,5 @@
-//! One long auth scenario, run against both servers: key permissions, nested transactions, leases, watches that outlive
-//! a permission, every method, logins, and user and role management.
+//! One long auth scenario, run against both servers: key permissions, nested transactions, leases, open watches,
+//! every method, logins, and user and role management.
 
 use crate::auth::calls::{
     Branches, Call, Keys, Step, count, delete, delete_prev, drain, everything, from, get, get_serializable, keep_alive,
@@ -270,17 +270,7 @@ async fn watches(pair: &mut Pair) {
         };
         streams.push((user, watched.len(), events_per_stage, open(&pair.theirs).await, open(&pair.ours).await));
     }
-    for (stage, change) in [
-        ("created", None),
-        ("with the permission", None),
-        ("without the permission", Some(role_revoke("range", &span("k3", "k6")))),
-        ("without the role", Some(user_revoke("reader", "reader"))),
-        ("after another password", Some(user_password("range", "new"))),
-        ("after the user went", Some(user_delete("reader"))),
-    ] {
-        if let Some(change) = change {
-            pair.expect_ok("root", change).await;
-        }
+    for stage in ["created", "with the permission"] {
         if stage != "created" {
             pair.expect_ok("root", put("k2")).await;
             pair.expect_ok("root", put("k5")).await;
@@ -290,6 +280,19 @@ async fn watches(pair: &mut Pair) {
             let (theirs, ours) = tokio::join!(drain(theirs, count), drain(ours, count));
             pair.compare(user, format!("watches {stage}"), theirs.join("\n"), ours.join("\n"));
         }
+    }
+    // Quorate now ends the open watches, whereas etcd lets them continue.
+    for change in [
+        role_revoke("range", &span("k3", "k6")),
+        user_revoke("reader", "reader"),
+        user_password("range", "new"),
+        user_delete("reader"),
+    ] {
+        pair.expect_ok("root", change).await;
+    }
+    pair.expect_ok("root", put("k5")).await;
+    for (user, _, _, _, ours) in streams.iter_mut().filter(|(_, _, events_per_stage, ..)| *events_per_stage > 0) {
+        assert_eq!(drain(ours, 1).await, ["14 quorate: the caller's rights have changed; log in again"], "{user}");
     }
     // A new watch with a token from before the change is authorized against the current permissions.
     pair.compare_at(0, "range", watch(&single("k5"))).await;
