@@ -15,6 +15,7 @@ mod files;
 mod handshake;
 mod handshake_limit;
 mod log_limit;
+mod member_check;
 pub mod pem;
 pub mod pki;
 mod platform;

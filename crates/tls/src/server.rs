@@ -12,7 +12,7 @@ use crate::log_limit::LogLimit;
 use crate::reload::Reloading;
 use crate::revocable::{Revocable, is_revocation};
 use crate::verify::{Allowed, Verifier};
-use crate::{Error, Expiry, KeyPair, Policy, address, files};
+use crate::{Client, Error, Expiry, KeyPair, Policy, address, files, member_check};
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{Acceptor, NoServerSessionStorage, ResolvesServerCert, WebPkiClientVerifier};
@@ -71,6 +71,13 @@ pub enum ClientCertificates {
 #[derive(Clone)]
 pub struct Server {
     inner: Arc<Inner>,
+    member: Option<Arc<Member>>,
+}
+
+/// The other TLS roles of the member whose peers a server accepts.
+struct Member {
+    clients: Server,
+    dialling: Client,
 }
 
 /// The result of a handshake.
@@ -120,7 +127,15 @@ impl Server {
             counts: Counts::default(),
             log_limit: LogLimit::default(),
         };
-        Ok(Self { inner: Arc::new(inner) })
+        Ok(Self { inner: Arc::new(inner), member: None })
+    }
+
+    /// Makes this a server for peers that keeps out the clients of `clients`, for as long as it
+    /// [trusts their CA](Self::accepts_clients_of). The member connects to its peers with `dialling`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn without_clients_of(self, clients: &Self, dialling: &Client) -> Self {
+        Self { member: Some(Arc::new(Member { clients: clients.clone(), dialling: dialling.clone() })), ..self }
     }
 
     /// Whether it trusts a CA of `other`'s clients, and has no allow list that would keep them out. Checks the files, so
@@ -214,6 +229,13 @@ impl Server {
             .map(|der| Certificate::parse(der))
             .transpose()
             .map_err(|error| HandshakeError::new(Reason::BadCertificate, error))?;
+        if let Some(presented) = presented.map(|der| der.to_vec())
+            && let Err(error) = self.check_is_member(presented).await
+        {
+            // The client sees the connection close even if this fails.
+            let _ = stream.shutdown().await;
+            return Err(error);
+        }
         if let (Some(certificate), Some(remote)) = (&certificate, remote)
             && self.checks_address()
             && let Err(message) = address::check(certificate, remote.ip()).await
@@ -246,6 +268,20 @@ impl Server {
             }
         });
         Revocable::new(stream, revoked)
+    }
+
+    async fn check_is_member(&self, presented: Vec<u8>) -> Result<(), HandshakeError> {
+        let Some(member) = self.member.clone() else { return Ok(()) };
+        let server = self.clone();
+        // The CA files may have changed, and a hung disk must not block the other connections on this thread.
+        let checked = tokio::task::spawn_blocking(move || {
+            if !server.accepts_clients_of(&member.clients) {
+                return Ok(());
+            }
+            member_check::check(&presented, member.dialling.current().chain.first())
+        });
+        let checked = checked.await.map_err(|_| HandshakeError::new(Reason::Closed, "the process is shutting down"))?;
+        checked.map_err(|message| HandshakeError::new(Reason::NotAllowed, message))
     }
 
     fn record_rejection(&self, error: &HandshakeError, remote: Option<SocketAddr>) {

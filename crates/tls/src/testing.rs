@@ -53,6 +53,14 @@ impl Ca {
         self.sign(params(common_name, hosts))
     }
 
+    /// Like [`issue`](Self::issue), but valid only for client authentication.
+    #[cfg(test)]
+    pub(crate) fn issue_for_client(&self, common_name: &str, hosts: &[&str]) -> Identity {
+        let mut params = params(common_name, hosts);
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+        self.sign(params)
+    }
+
     /// Issues an expired certificate.
     pub fn issue_expired(&self, common_name: &str, hosts: &[&str]) -> Identity {
         let mut params = params(common_name, hosts);
@@ -64,7 +72,9 @@ impl Ca {
     fn sign(&self, mut params: CertificateParams) -> Identity {
         let serial = self.next_serial.fetch_add(1, Relaxed);
         params.serial_number = Some(SerialNumber::from(serial));
-        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        if params.extended_key_usages.is_empty() {
+            params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        }
         let key = SigningKey::generate().expect("key generation failed");
         let certificate = params.signed_by(&key, &self.issuer).expect("signing failed");
         Identity { certificate, key, serial }

@@ -139,3 +139,25 @@ fn jwt_public_keys_may_be_pkcs1_or_version_1_certificates() {
         }
     }
 }
+
+#[test]
+fn with_kubeadms_flags_a_member_passes_as_a_peer_and_a_client_does_not() {
+    let Some(quorate) = Quorate::find() else { return };
+    let mut cluster = SecureCluster::new(2, "https");
+    for member in 0..2 {
+        let name = format!("node{member}");
+        cluster.write(&cluster.ca.issue(&name, &["127.0.0.1"]), &name);
+        let flags = [cluster.client_flags(&name), cluster.peer_flags(&name)].concat();
+        cluster.set_flags(member, &flags.iter().map(String::as_str).collect::<Vec<_>>());
+    }
+    cluster.spawn_all();
+    cluster.wait_healthy(0);
+
+    cluster.write(&cluster.ca.issue("app", &[]), "app");
+    let [ca, cert, key] = ["ca.pem", "app.pem", "app.key"].map(|name| cluster.file(name));
+    let call = ["--endpoints", &cluster.peer_url(0), "--cacert", &ca, "--cert", &cert, "--key", &key, "get", "k"];
+    eventually_blocking("the rejection", || {
+        quorate.output(&[&call[..], &["--command-timeout=1s"]].concat());
+        cluster.log(0).contains("is a client's")
+    });
+}

@@ -125,8 +125,7 @@ impl Evaluator<'_> {
                     );
                 }
                 if report.accepts_clients_as_peers {
-                    let problem =
-                        "accepts a client's certificate as a peer's, which bypasses authentication".to_owned();
+                    let problem = "accepts a client's certificate as a peer's if a server could use it too".to_owned();
                     let remedy = "Restart it with --peer-cert-allowed-cn, or give the peers a CA of their own";
                     self.flag(Severity::Warning, Check::Tls, member.label(), problem, remedy);
                 }

@@ -116,7 +116,7 @@ fn each_problem_has_a_severity_and_a_summary() {
         (|o| report(o).history_id = 2, "OK 3 of 3 voters up, leader a"),
         (
             |o| report(o).accepts_clients_as_peers = true,
-            "WARNING member b accepts a client's certificate as a peer's, which bypasses authentication",
+            "WARNING member b accepts a client's certificate as a peer's if a server could use it too",
         ),
         (|o| fill_keyspace(o, 800), "OK 3 of 3 voters up, leader a"),
         (|o| fill_keyspace(o, 801), "WARNING keyspace shop has used over 80% of the quota"),

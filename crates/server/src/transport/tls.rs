@@ -30,9 +30,14 @@ impl Security {
     /// # Errors
     /// Fails if a file cannot be used, naming the file and the cause.
     pub fn new(config: &ServerConfig) -> Result<Self, StartError> {
+        let clients = for_clients(&config.client_tls, config.limits.header_read_timeout)?;
+        let mut peers = for_peers(&config.peer_tls, peer_server_name(config))?;
+        if let (Some(clients), Some(PeerTls { server, client })) = (&clients, &mut peers) {
+            *server = server.take().map(|server| server.without_clients_of(clients, client));
+        }
         let security = Self {
-            clients: for_clients(&config.client_tls, config.limits.header_read_timeout)?,
-            peers: for_peers(&config.peer_tls, peer_server_name(config))?,
+            clients,
+            peers,
             open: open_listeners(config),
             peer_hosts: config.node.initial_advertise_peer_urls.iter().filter_map(|url| tls_host(url)).collect(),
             reuse_port: config.reuse_port,
@@ -55,7 +60,7 @@ impl Security {
         open.chain(unverified).collect()
     }
 
-    /// Whether a client's certificate also passes as a member's. Checks the files, so it may block on the disk.
+    /// Whether a client that holds a server's certificate passes as a member. Checks the files, so it may block on the disk.
     pub fn accepts_clients_as_peers(&self) -> bool {
         let peers = self.peers.as_ref().and_then(|peers| peers.server.as_ref());
         peers.zip(self.clients.as_ref()).is_some_and(|(peers, clients)| peers.accepts_clients_of(clients))
@@ -124,12 +129,6 @@ pub fn open_warning(flag: &str, url: &str) -> String {
 pub fn for_clients(config: &TlsConfig, timeout: Duration) -> Result<Option<Server>, StartError> {
     let build = || -> Result<Option<Server>, quorate_tls::Error> {
         let Some(key_pair) = key_pair(config)? else { return Ok(None) };
-        if config.client_cert_auth && config.trusted_ca.is_none() {
-            tracing::warn!(
-                "--client-cert-auth without --trusted-ca-file: a certificate from any CA in the system trust store \
-                 is accepted"
-            );
-        }
         let options = ServerOptions {
             subject: "clients",
             key_pair,
@@ -159,12 +158,6 @@ fn for_peers(config: &TlsConfig, server_name: Option<String>) -> Result<Option<P
         let key_pair = key_pair(config)?;
         if key_pair.is_none() && config.trusted_ca.is_none() && config.dialling.is_none() {
             return Ok(None);
-        }
-        if config.client_cert_auth && config.trusted_ca.is_none() {
-            tracing::warn!(
-                "--peer-client-cert-auth without --peer-trusted-ca-file: a certificate from any CA in the system \
-                 trust store is accepted as a member's"
-            );
         }
         let is_self_signed = matches!(config.certificate, CertificateSource::SelfSigned { .. });
         let server = key_pair.clone().map(|key_pair| {

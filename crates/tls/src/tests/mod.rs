@@ -437,3 +437,48 @@ fn a_server_accepts_the_clients_of_another_if_they_share_a_ca_and_it_has_no_allo
     let anonymous = ServerOptions { clients: ClientCertificates::NotAsked, ..fixture.server.clone() };
     assert!(!peers.accepts_clients_of(&Server::new(anonymous).unwrap()));
 }
+
+/// What a member that dials with `own`, and whose clients have `clients_ca`, makes of `caller` on its peer port.
+async fn peer_handshake(fixture: &Fixture, clients_ca: &Ca, own: &Identity, caller: &Identity) -> String {
+    let trusted = Some(clients_ca.write(fixture.path(), "clients-ca"));
+    let required =
+        ClientCertificates::Required { trusted, crl: None, allowed: Allowed::Everybody, check_address: false };
+    let clients = Server::new(ServerOptions { clients: required, ..fixture.server.clone() }).unwrap();
+    let files = own.write(fixture.path(), "own");
+    let key_pair = Some(KeyPair { cert: files.cert, key: files.key });
+    let dialling = Client::new("tests", ClientOptions { key_pair, ..fixture.client(None) }).unwrap();
+    handshake(&fixture.server().without_clients_of(&clients, &dialling), fixture.client(Some(caller))).await.0
+}
+
+#[tokio::test]
+async fn with_one_ca_and_no_allow_list_a_peer_needs_a_servers_certificate() {
+    let fixture = Fixture::new();
+    let ca = &fixture.ca;
+    let own = ca.issue("node1", &[HOST]);
+    for (caller, expected) in [
+        (ca.issue("node2", &["node2", "10.0.0.2"]), "ok node2"),
+        (ca.issue_for_client("app", &[]), "not_allowed"),
+        (ca.issue_for_client("app", &["10.0.0.9"]), "not_allowed"),
+        (ca.issue_for_client("node1", &[]), "not_allowed"),
+        (ca.issue("app", &[]), "not_allowed"),
+    ] {
+        assert_eq!(peer_handshake(&fixture, ca, &own, &caller).await, expected);
+    }
+}
+
+#[tokio::test]
+async fn members_that_dial_with_a_clients_certificate_accept_its_name() {
+    let fixture = Fixture::new();
+    let [own, peer, app] = ["peer", "peer", "app"].map(|name| fixture.ca.issue_for_client(name, &[]));
+    assert_eq!(peer_handshake(&fixture, &fixture.ca, &own, &peer).await, "ok peer");
+    assert_eq!(peer_handshake(&fixture, &fixture.ca, &own, &app).await, "not_allowed");
+}
+
+#[tokio::test]
+async fn an_allow_list_or_a_ca_of_their_own_decides_who_the_peers_are() {
+    let mut fixture = Fixture::new();
+    let [own, peer] = ["node1", "node2"].map(|name| fixture.ca.issue_for_client(name, &[]));
+    assert_eq!(peer_handshake(&fixture, &Ca::new("clients"), &own, &peer).await, "ok node2");
+    fixture.allow(Allowed::CommonNames(vec!["node2".into()]));
+    assert_eq!(peer_handshake(&fixture, &fixture.ca, &own, &peer).await, "ok node2");
+}
