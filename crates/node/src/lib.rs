@@ -87,6 +87,8 @@ pub use integrity::rebuild::SUSPECT_FILE;
 pub use integrity::verify::{DiskFault, Verified, VerifiedReplica, Verify, verify, verify_keyspaces, verify_with};
 pub use keyspace::watch::{WatchControl, WatchCreate, WatchEvent, WatchMessage, WatchStream};
 pub use keyspace::{lease_clock, watch};
+#[cfg(feature = "encryption")]
+pub use lifecycle::encrypt_unused;
 #[cfg(feature = "metrics")]
 pub use prometheus;
 #[cfg(feature = "store")]

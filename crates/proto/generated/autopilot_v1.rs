@@ -53,6 +53,9 @@ pub struct Response {
     /// Those of Request.replica_ids that their keyspaces no longer have.
     #[prost(uint32, repeated, tag = "8")]
     pub released_replica_ids: ::prost::alloc::vec::Vec<u32>,
+    /// The receiver has a key for encryption at rest. Never set by version 0.4.0 and earlier.
+    #[prost(bool, tag = "13")]
+    pub is_encrypted: bool,
     #[prost(oneof = "response::State", tags = "5, 6")]
     pub state: ::core::option::Option<response::State>,
 }

@@ -426,6 +426,9 @@ pub struct ClusterInfoReply {
     /// The response reflects every change acknowledged before the request arrived.
     #[prost(bool, tag = "3")]
     pub confirmed: bool,
+    /// The responder encrypts its data at rest. Never set by version 0.4.0 and earlier.
+    #[prost(bool, tag = "8")]
+    pub is_encrypted: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ClusterMember {

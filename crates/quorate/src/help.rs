@@ -49,7 +49,7 @@ Run a cluster member
 
 Usage: quorate server [OPTIONS]
 
-  --config-file <FILE>           YAML file that replaces all other options
+  --config-file <FILE>           YAML file that replaces the other options
   --name <NAME>                  This member's name
   --data-dir <DIR>               Where it keeps its data
   --listen-client-urls <URLS>    Where it serves [default: localhost:2379]

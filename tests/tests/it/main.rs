@@ -16,6 +16,7 @@ mod disaster;
 mod discovery;
 mod downgrade;
 mod encryption;
+mod encryption_leaks;
 mod environment;
 mod etcdctl_tour;
 mod file_modes;

@@ -23,6 +23,11 @@ pub(crate) enum ConfigError {
     ZeroRetention,
     #[error("{0}")]
     Autopilot(String),
+    #[error(
+        "other members encrypt their data, and this one would store the same data in plaintext; give it a key \
+         (--encryption-key-file), or start it with --allow-plaintext"
+    )]
+    KeyMissing,
 }
 
 impl From<ConfigError> for Error {

@@ -2,7 +2,7 @@
 
 pub(crate) mod bounded_view;
 pub(crate) mod config;
-mod config_error;
+pub(crate) mod config_error;
 pub(crate) mod error;
 pub(crate) mod error_code;
 pub(crate) mod fair_share;

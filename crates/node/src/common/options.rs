@@ -25,6 +25,9 @@ pub struct NodeOptions {
     /// Encrypts the data directory. A plaintext directory is converted at startup, and one that was encrypted with an
     /// old key of the keyring moves to its current key. An encrypted directory does not open without its key.
     pub encryption: Option<Keyring>,
+    /// Lets a member without [`encryption`](Self::encryption) join a cluster in which others encrypt their data. A member
+    /// that has data does not need it.
+    pub allow_plaintext: bool,
     /// The size up to which the log keeps entries that a [continuous backup](crate::archive) has not released. Beyond
     /// it, or on a low disk, they are purged anyway. 0 keeps none.
     pub archive_log_bytes: u64,

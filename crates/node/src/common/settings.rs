@@ -32,6 +32,11 @@ impl Settings {
         }
         Ok(Self { base, options })
     }
+
+    /// Whether this member, if it has no data yet, must stay out of an encrypted cluster.
+    pub fn shuns_encrypted_clusters(&self) -> bool {
+        self.options.encryption.is_none() && !self.options.allow_plaintext
+    }
 }
 
 impl Deref for Settings {

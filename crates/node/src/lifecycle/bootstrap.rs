@@ -2,7 +2,9 @@
 
 use crate::cluster::autopilot::{self, Rpc};
 use crate::common::config::{Config, EngineKind, InitialClusterState};
+use crate::common::config_error::ConfigError;
 use crate::common::error::Error;
+use crate::common::settings::Settings;
 use crate::common::start_stage::StartStage;
 use crate::data_dir::identity::{
     ConfiguredMembers, DataIdentity, cluster_id, configured_members, local_member, new_identity, stored_identity,
@@ -11,6 +13,7 @@ use crate::env::Env;
 use crate::lifecycle::error::StartError;
 use crate::peer::{PeerError, Peers};
 use futures::StreamExt;
+use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use quorate_core::{ClusterId, MemberId};
 use quorate_endpoint::{Backoff, Endpoint, same_endpoints};
@@ -20,7 +23,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-/// When forming a new cluster, the timeout for asking a peer whether this member has started before.
+/// The timeout for a question to a peer that may be down, such as whether this member has started before.
 const PEER_QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How long a member that joins a running cluster tries to reach it.
@@ -34,7 +37,11 @@ const MISMATCH_LOG_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Reads the data directory's identity or creates one. The flag is `true` for a new identity, which the caller must
 /// save with `store_identity` once the log exists.
-pub(crate) async fn identity(config: &Config, env: &dyn Env, rpc: Option<&Rpc>) -> Result<(DataIdentity, bool), Error> {
+pub(crate) async fn identity(
+    config: &Settings,
+    env: &dyn Env,
+    rpc: Option<&Rpc>,
+) -> Result<(DataIdentity, bool), Error> {
     let disk = env.disk();
     if let Some(identity) = stored_identity(&config.data_dir, env)? {
         if identity.engine != config.engine {
@@ -90,7 +97,7 @@ fn reject_etcd_directory(disk: &dyn Disk, dir: &Path) -> Result<(), Error> {
 }
 
 /// The first start of a new cluster.
-async fn form_cluster(config: &Config, env: &dyn Env) -> Result<DataIdentity, Error> {
+async fn form_cluster(config: &Settings, env: &dyn Env) -> Result<DataIdentity, Error> {
     let members = configured_members(config)?;
     let me = local_member(config, &members)?;
     let cluster = cluster_id(members.keys().copied());
@@ -98,7 +105,7 @@ async fn form_cluster(config: &Config, env: &dyn Env) -> Result<DataIdentity, Er
     // was started with the wrong flags can be restarted with the right ones.
     let mut next_warning = tokio::time::Instant::now();
     let mut backoff = Backoff::REQUEST;
-    while let Some(mismatch) = find_cluster_mismatch(env, &members, me, cluster).await? {
+    while let Some(mismatch) = find_cluster_mismatch(config, env, &members, me, cluster).await? {
         if tokio::time::Instant::now() >= next_warning {
             next_warning = tokio::time::Instant::now() + MISMATCH_LOG_INTERVAL;
             tracing::warn!(
@@ -114,13 +121,15 @@ async fn form_cluster(config: &Config, env: &dyn Env) -> Result<DataIdentity, Er
 }
 
 /// Describes a configured peer that belongs to another cluster, if there is one. Fails if this member has started
-/// before.
+/// before, or lacks the key that the cluster calls for.
 async fn find_cluster_mismatch(
+    config: &Settings,
     env: &dyn Env,
     members: &ConfiguredMembers,
     me: MemberId,
     cluster: ClusterId,
 ) -> Result<Option<String>, Error> {
+    let mut encrypted = 0;
     for (id, (name, urls)) in members.iter().filter(|(id, _)| **id != me) {
         let Ok(info) = Peers::cluster_info(env, urls, false, PEER_QUERY_TIMEOUT).await else { continue };
         if info.cluster_id != cluster.get() {
@@ -131,12 +140,17 @@ async fn find_cluster_mismatch(
             )));
         }
         reject_if_started(&info, me)?;
+        encrypted += usize::from(info.is_encrypted);
+    }
+    // Founders start in any order, so fewer than half do not make the cluster an encrypted one yet.
+    if config.shuns_encrypted_clusters() && encrypted * 2 >= members.len() {
+        return Err(ConfigError::KeyMissing.into());
     }
     Ok(None)
 }
 
 /// The first start of a member that was added to a running cluster.
-async fn join(config: &Config, env: &dyn Env) -> Result<DataIdentity, Error> {
+async fn join(config: &Settings, env: &dyn Env) -> Result<DataIdentity, Error> {
     let others: Vec<String> =
         config.initial_cluster.iter().filter(|(name, _)| *name != config.name).map(|(_, url)| url.clone()).collect();
     if others.is_empty() {
@@ -152,7 +166,18 @@ async fn join(config: &Config, env: &dyn Env) -> Result<DataIdentity, Error> {
         .await
         .ok_or_else(|| StartError::NotAdded { name: config.name.clone(), urls: mine.join(",") })?;
     reject_if_started(&info, me)?;
+    if config.shuns_encrypted_clusters() && has_encrypted_member(env, &info).await {
+        return Err(ConfigError::KeyMissing.into());
+    }
     Ok(new_identity(config, env, ClusterId::new(info.cluster_id), me, BTreeMap::new()))
+}
+
+/// Asks every member, because the one that sent `info` may be the only one without a key. Version 0.4.0 does not say.
+async fn has_encrypted_member(env: &dyn Env, info: &pb::ClusterInfoReply) -> bool {
+    let started = info.members.iter().filter(|member| member.started);
+    let queries: Vec<_> =
+        started.map(|member| Peers::cluster_info(env, &member.peer_urls, false, PEER_QUERY_TIMEOUT)).collect();
+    info.is_encrypted || join_all(queries).await.into_iter().flatten().any(|other| other.is_encrypted)
 }
 
 /// The ID of the member with these URLs or, failing that, with URLs that resolve to the same addresses.
@@ -241,7 +266,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn joining_accepts_only_membership_confirmed_by_a_leader() {
         let others = ["http://a:1".to_owned(), "http://b:1".to_owned()];
-        let info = |confirmed| Ok(pb::ClusterInfoReply { cluster_id: 7, members: vec![], confirmed });
+        let info = |confirmed| Ok(pb::ClusterInfoReply { cluster_id: 7, confirmed, ..Default::default() });
         let silent = || Err(PeerError::NotConnected("connection refused".into()));
 
         // There is a leader only after some rounds, and only one member reaches it.

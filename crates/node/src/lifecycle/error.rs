@@ -58,6 +58,12 @@ pub(crate) enum StartError {
          and opens without a key: {cause}"
     )]
     EncryptionFailed { dir: PathBuf, cause: Error },
+    #[cfg(feature = "encryption")]
+    #[error("{dir} has no {IDENTITY_FILE}")]
+    NoIdentity { dir: PathBuf },
+    #[cfg(feature = "encryption")]
+    #[error("the replica of keyspace {keyspace} is unreadable")]
+    ReplicaUnreadable { keyspace: String },
 }
 
 impl From<StartError> for Error {

@@ -13,7 +13,11 @@ mod snapshot_receiver;
 mod start;
 mod start_plan;
 mod tasks;
+#[cfg(feature = "encryption")]
+mod unused_directory;
 mod wal;
 
 pub(crate) use running::{Running, ShutdownGuard};
 pub(crate) use start::start;
+#[cfg(feature = "encryption")]
+pub use unused_directory::encrypt_unused;

@@ -244,7 +244,12 @@ impl Service {
                 data_dir_id: published.map_or(0, |a| a.data_dir_id),
             }
         });
-        Ok(pb::ClusterInfoReply { cluster_id: self.identity.cluster_id.get(), members: members.collect(), confirmed })
+        Ok(pb::ClusterInfoReply {
+            cluster_id: self.identity.cluster_id.get(),
+            members: members.collect(),
+            confirmed,
+            is_encrypted: self.identity.data_key.is_some(),
+        })
     }
 }
 

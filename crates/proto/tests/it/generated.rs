@@ -84,6 +84,7 @@ const LATER_PEER_FIELDS: &[(&str, &str)] = &[
     ("Append", "catalog_only"),
     ("AppendReply", "needs_snapshot"),
     ("PullBegin", "member_id"),
+    ("ClusterInfoReply", "is_encrypted"),
     ("Hello", "mark"),
     ("Hello", "known_mark"),
     ("HelloReply", "mark"),

@@ -121,6 +121,19 @@ fn status_explains_why_the_only_keyspace_is_degraded() {
     });
 }
 
+#[test]
+fn a_candidate_without_a_key_stays_out_of_an_encrypted_cluster() {
+    let key = format!("--encryption-key-command=echo {}", "07".repeat(32));
+    let mut cluster = Cluster::form(1, &[&key]);
+    cluster.start(1, &[]);
+    assert_eq!(cluster.exit_code(1), Some(1));
+    assert!(cluster.log(1).contains("--allow-plaintext"), "{}", cluster.log(1));
+    cluster.wait_members("n0");
+
+    cluster.start(1, &["--allow-plaintext"]);
+    cluster.wait_members("n0 (n1)");
+}
+
 mod slow {
     use super::*;
 

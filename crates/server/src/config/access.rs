@@ -1,5 +1,7 @@
-//! Browser access control, as in etcd: the host allowlist (`--host-whitelist`) and CORS (`--cors`). gRPC requests are
-//! not checked, because browsers cannot send them.
+//! Browser access control: the host allowlist (`--host-whitelist`) and CORS (`--cors`).
+//!
+//! By default, the only web page that may call a member is one that the member has served. A request without an `Origin`
+//! is not a page's write, and neither is a gRPC request, so both work under any host name.
 
 use http::{HeaderMap, HeaderValue, Response, StatusCode, Uri, header};
 use std::net::IpAddr;
@@ -41,23 +43,33 @@ pub struct Access {
 
 impl Access {
     /// Builds the policy from the two flags and the member's advertised client URLs.
-    pub(super) fn new(mut hosts: Vec<String>, origins: Vec<String>, advertised: &[String]) -> Self {
+    pub(super) fn new(mut hosts: Vec<String>, mut origins: Vec<String>, advertised: &[String]) -> Self {
+        if origins.iter().any(|origin| origin == SELF) {
+            origins.extend_from_slice(advertised);
+        }
         if hosts.iter().any(|host| host == SELF) {
-            let uris = advertised.iter().filter_map(|url| url.parse::<Uri>().ok());
-            hosts.extend(uris.filter_map(|uri| Some(host_of(uri.authority()?.as_str()).to_owned())));
+            hosts.extend(advertised.iter().filter_map(|url| authority_of_origin(url)).map(|at| host_of(at).to_owned()));
         }
         Self { hosts: Allowed::of(hosts), origins: Allowed::of(origins) }
     }
 
     fn admits_host(&self, host: &str) -> bool {
-        // Rebinding needs a name that the page controls, and browsers always send it.
-        let is_local = host.is_empty() || host == "localhost" || host.parse::<IpAddr>().is_ok();
         match &self.hosts {
             Allowed::All => true,
-            Allowed::Only(names) => {
-                names.iter().any(|name| if name == SELF { is_local } else { name.eq_ignore_ascii_case(host) })
-            }
+            Allowed::Only(names) => names
+                .iter()
+                .any(|name| if name == SELF { cannot_be_rebound(host) } else { name.eq_ignore_ascii_case(host) }),
         }
+    }
+
+    /// Whether `host` is known to be the member's, and not a name that a foreign page has pointed at it.
+    fn is_own_host(&self, host: &str) -> bool {
+        let is_whitelisted = self.hosts != Allowed::All && self.admits_host(host);
+        let has_host = |origin: &String| {
+            authority_of_origin(origin).is_some_and(|authority| host_of(authority).eq_ignore_ascii_case(host))
+        };
+        let is_of_listed_origin = matches!(&self.origins, Allowed::Only(origins) if origins.iter().any(has_host));
+        cannot_be_rebound(host) || is_whitelisted || is_of_listed_origin
     }
 
     /// Rejects a plaintext request whose host is not on the allowlist, with etcd's message. This prevents DNS rebinding
@@ -86,16 +98,20 @@ impl Access {
     }
 
     /// Whether the request's origin is [allowed](Self::admits) or is the member itself, as for the console.
-    pub(crate) fn admits_request(&self, uri: &Uri, headers: &HeaderMap) -> bool {
+    pub(crate) fn admits_request(&self, uri: &Uri, headers: &HeaderMap, is_tls: bool) -> bool {
         let origin = headers.get(header::ORIGIN);
-        let is_same_origin = match headers.get("sec-fetch-site") {
-            // The browser's own verdict holds behind a proxy that rewrites the host.
-            Some(site) => site == "same-origin",
-            None => origin
-                .and_then(|origin| origin.to_str().ok()?.split_once("://"))
-                .is_some_and(|(_, authority)| authority.eq_ignore_ascii_case(authority_of(uri, headers))),
+        if self.admits(origin) {
+            return true;
+        }
+        let origin = origin.and_then(|origin| origin.to_str().ok()).unwrap_or_default();
+        let authority = authority_of(uri, headers);
+        // The browser's own verdict holds behind a proxy that rewrites the host or terminates TLS.
+        let (is_same_origin, is_tls_in_browser) = match headers.get("sec-fetch-site") {
+            Some(site) => (site == "same-origin", origin.starts_with("https://")),
+            None => (authority_of_origin(origin).is_some_and(|own| own.eq_ignore_ascii_case(authority)), false),
         };
-        is_same_origin || self.admits(origin)
+        // After DNS rebinding, a foreign page has the same origin too. It cannot pass the check of a certificate.
+        is_same_origin && (is_tls || is_tls_in_browser || self.is_own_host(host_of(authority)))
     }
 
     /// Whether requests that only read are rejected too if their origin is not allowed. etcd serves them.
@@ -119,6 +135,15 @@ impl Access {
             headers.insert(name, HeaderValue::from_static(value));
         }
     }
+}
+
+/// DNS rebinding needs a name that the page controls, and browsers always send it.
+fn cannot_be_rebound(host: &str) -> bool {
+    host.is_empty() || host == "localhost" || host.parse::<IpAddr>().is_ok()
+}
+
+fn authority_of_origin(origin: &str) -> Option<&str> {
+    origin.split_once("://").map(|(_, authority)| authority)
 }
 
 /// HTTP/2 carries the authority in the URI, HTTP/1.1 in the `Host` header. Empty if there is none.
@@ -189,8 +214,34 @@ mod tests {
             for (name, value) in [("host", Some("a:1")), ("origin", origin), ("sec-fetch-site", site)] {
                 value.map(|value| headers.insert(name, HeaderValue::from_static(value)));
             }
-            let actual = access(&[], &[origins]).admits_request(&Uri::from_static("/"), &headers);
+            let actual = access(&[], &[origins]).admits_request(&Uri::from_static("/"), &headers, true);
             assert_eq!(actual, admitted, "{origins} {origin:?} {site:?}");
+        }
+    }
+
+    #[test]
+    fn without_tls_a_page_of_the_same_origin_needs_a_host_of_the_member() {
+        for (hosts, origins, origin, site, admitted) in [
+            ("*", "self", "http://localhost:1", None, true),
+            ("*", "self", "http://[::1]:1", None, true),
+            ("*", "self", "http://n1.example:12379", None, true),
+            ("*", "self", "http://page.example", None, false),
+            ("*", "self", "http://page.example", Some("same-origin"), false),
+            ("*", "self", "https://page.example", None, false),
+            ("*", "self", "https://proxy.example", Some("same-origin"), true),
+            ("*", "http://tool.example", "http://page.example", None, false),
+            ("*", "http://lb.example", "http://lb.example", None, true),
+            ("*", "*", "http://page.example", None, true),
+            ("lb.example", "self", "http://lb.example", None, true),
+        ] {
+            let mut headers = HeaderMap::new();
+            for (name, value) in
+                [("host", authority_of_origin(origin)), ("origin", Some(origin)), ("sec-fetch-site", site)]
+            {
+                value.map(|value| headers.insert(name, HeaderValue::from_static(value)));
+            }
+            let actual = access(&[hosts], &[origins]).admits_request(&Uri::from_static("/"), &headers, false);
+            assert_eq!(actual, admitted, "{hosts} {origins} {origin} {site:?}");
         }
     }
 

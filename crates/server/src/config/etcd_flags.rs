@@ -63,7 +63,7 @@ const QUORATE_ONLY: &str = "
     record-cache-bytes scrub-bytes-per-second scrub-interval self-rebuild shutdown-timeout storage-engine tail-bytes-max
     early-commit wal-keep-bytes wal-segment-bytes watch-queue-events
     encryption-key-command encryption-key-command-timeout encryption-key-file encryption-old-key-command
-    encryption-old-key-file
+    encryption-old-key-file allow-plaintext
     backup-base-interval backup-buffer-bytes backup-retention backup-revert-without-auth backup-url
     cluster-size dead-member-timeout drain-delay join join-token join-token-file zone
     advertise-keyspace-urls force-new-cluster-on force-new-cluster-without-keys keyspace-domain listen-keyspace-urls

@@ -2,8 +2,8 @@
 //! interpreted.
 //!
 //! Nothing in the file is dropped silently. An unknown key, a key with two different values, or a value of the wrong
-//! type is a [`Problem`] with its line, and all problems are reported together. Obsolete keys from etcd's samples only
-//! cause a warning.
+//! type is a [`Problem`] with its line, and all problems are reported together. So is an obsolete or misplaced key, unless
+//! it asks for nothing that the rest of the file does not give: etcd's samples have spread such keys widely.
 
 use super::flags::{self, FLAGS, Flag, Kind, Status};
 use super::literal::parse_duration;
@@ -101,15 +101,17 @@ const INERT: &[(&str, &str)] = &[
     // The flag is `--experimental-snapshot-catchup-entries`.
     ("experimental-snapshot-catch-up-entries", "log retention is based on size; see wal-keep-bytes"),
     ("log-output", "it is obsolete; use log-outputs"),
-    ("ca-file", CA_FILE),
-    ("peer-ca-file", CA_FILE),
-    ("client-transport-security.ca-file", CA_FILE),
-    ("peer-transport-security.ca-file", CA_FILE),
-    ("peer-transport-security.peer-ca-file", CA_FILE),
     ("grpc-additional-server-options", "it is for Go programs that embed etcd"),
 ];
 
-const CA_FILE: &str = "etcd removed it in 3.4; certificates are verified against trusted-ca-file only";
+/// Dotted paths of the keys that required certificates until etcd 3.4, with the flags that replaced them.
+const CA_FILES: &[(&str, &str)] = &[
+    ("ca-file", "trusted-ca-file"),
+    ("peer-ca-file", "peer-trusted-ca-file"),
+    ("client-transport-security.ca-file", "trusted-ca-file"),
+    ("peer-transport-security.ca-file", "peer-trusted-ca-file"),
+    ("peer-transport-security.peer-ca-file", "peer-trusted-ca-file"),
+];
 
 /// Parses the text of a configuration file.
 ///
@@ -133,6 +135,7 @@ pub fn read(text: &str) -> Result<Contents, Vec<Problem>> {
             reader.problem(root.line, "a configuration file must consist of `key: value` lines");
         }
     }
+    reader.judge_strays();
     if reader.problems.is_empty() {
         Ok(reader.contents)
     } else {
@@ -175,6 +178,15 @@ struct Reader {
     problems: Vec<Problem>,
     /// The line and value of each flag that is set.
     seen: HashMap<&'static str, (usize, String)>,
+    strays: Vec<Stray>,
+}
+
+/// A key that etcd ignores, because it is obsolete, in the wrong section, or lacks its `experimental-` prefix.
+struct Stray {
+    path: String,
+    /// The flag that its author meant.
+    flag: &'static Flag,
+    node: Node,
 }
 
 impl Reader {
@@ -206,8 +218,8 @@ impl Reader {
                 self.warn(node.line, format!("unknown key {path} has no value and is ignored"));
             } else if let Some((_, why)) = INERT.iter().find(|(inert, _)| *inert == path) {
                 self.warn(node.line, format!("{path} has no effect: {why}"));
-            } else if let Some(correct) = correct_path(section, &key) {
-                self.warn(node.line, format!("{path} is ignored, as in etcd; the key is {correct}"));
+            } else if let Some(flag) = meant_flag(&key, &path) {
+                self.strays.push(Stray { path, flag, node });
             } else if node.has_anchor || key.starts_with("x-") {
                 self.warn(node.line, format!("{path} is not an option and takes effect only through aliases"));
             } else {
@@ -215,6 +227,43 @@ impl Reader {
                 self.problem(node.line, format!("unknown key {path}{}", hint.unwrap_or_default()));
             }
         }
+    }
+
+    /// Runs last, because the correct key may come later in the file.
+    fn judge_strays(&mut self) {
+        for Stray { path, flag, node } in std::mem::take(&mut self.strays) {
+            let correct = match location(flag.name) {
+                (parent, Some(key)) => format!("{parent}.{key}"),
+                (_, None) => format!("{} at the top level", flag.name),
+            };
+            let is_redundant = match flag_value(flag, node.value) {
+                Ok(Some(value)) => self.is_redundant(flag, &value),
+                Ok(None) => true,
+                Err(_) => false,
+            };
+            if is_redundant {
+                self.warn(node.line, format!("{path} is ignored, as in etcd; the key is {correct}"));
+            } else {
+                self.problem(node.line, format!("{path} would have no effect; the key is {correct}"));
+            }
+        }
+        self.contents.warnings.sort_by_key(|warning| warning.line);
+    }
+
+    /// Whether ignoring a stray key with this value loses nothing.
+    fn is_redundant(&self, flag: &'static Flag, value: &str) -> bool {
+        let flag = flag.target();
+        let in_file = |name: &str| self.seen.get(name).map(|(_, value)| value.as_str());
+        let is_implied = match flag.name {
+            // `ca-file` stands beside its replacement in etcd 3.3's sample.
+            "trusted-ca-file" | "peer-trusted-ca-file" => in_file(flag.name).is_some(),
+            "peer-client-cert-auth" => in_file("peer-trusted-ca-file").is_some(),
+            _ => false,
+        };
+        is_implied
+            || matches!(flag.status, Status::Inert(_))
+            || flag.is_default(value)
+            || in_file(flag.name) == Some(value)
     }
 
     fn field(&mut self, path: &str, flag: &'static Flag, node: Node) {
@@ -232,15 +281,12 @@ impl Reader {
     }
 }
 
-/// The correct path for a key that is in the wrong section or lacks its `experimental-` prefix. etcd ignores such keys,
-/// so they survive in templates, and its own 3.3 sample has one.
-fn correct_path(section: &str, key: &str) -> Option<String> {
-    let flag = find("", key).or_else(|| find("", &format!("experimental-{key}")))?;
-    Some(match location(flag.name) {
-        (parent, Some(key)) => format!("{parent}.{key}"),
-        (_, None) if section.is_empty() => flag.name.to_owned(),
-        (_, None) => format!("{} at the top level", flag.name),
-    })
+/// The flag that a [`Stray`] key stands for.
+fn meant_flag(key: &str, path: &str) -> Option<&'static Flag> {
+    if let Some((_, replacement)) = CA_FILES.iter().find(|(obsolete, _)| *obsolete == path) {
+        return flags::find(replacement);
+    }
+    find("", key).or_else(|| find("", &format!("experimental-{key}")))
 }
 
 /// The flag that a key in `section` corresponds to.
@@ -456,17 +502,36 @@ mod tests {
     }
 
     #[test]
-    fn obsolete_and_misplaced_keys_only_warn() {
+    fn stray_keys_that_ask_for_nothing_more_only_warn() {
         check(
             "log-output: default\npeer-transport-security:\n  peer-client-cert-auth: true\n  ca-file: x\n  \
-             cipher-suites: [a]\n",
+             trusted-ca-file: x\n  enable-auth: false\n",
             &[
+                "peer-trusted-ca-file=x@5",
                 "! 1: log-output has no effect: it is obsolete; use log-outputs",
                 "! 3: peer-transport-security.peer-client-cert-auth is ignored, as in etcd; the key is \
                  peer-transport-security.client-cert-auth",
-                &format!("! 4: peer-transport-security.ca-file has no effect: {CA_FILE}"),
-                "! 5: peer-transport-security.cipher-suites is ignored, as in etcd; the key is cipher-suites at the \
-                 top level",
+                "! 4: peer-transport-security.ca-file is ignored, as in etcd; the key is \
+                 peer-transport-security.trusted-ca-file",
+                "! 6: peer-transport-security.enable-auth is ignored, as in etcd; the key is enable-auth at the top \
+                 level",
+            ],
+        );
+    }
+
+    #[test]
+    fn stray_keys_that_would_be_lost_are_refused() {
+        check(
+            "client-transport-security:\n  ca-file: x\n  enable-auth: true\n\
+             peer-transport-security:\n  peer-client-cert-auth: true\n  encryption-key-file: k\nenable-auth: false\n",
+            &[
+                "2: client-transport-security.ca-file would have no effect; the key is \
+                 client-transport-security.trusted-ca-file",
+                "3: client-transport-security.enable-auth would have no effect; the key is enable-auth at the top level",
+                "5: peer-transport-security.peer-client-cert-auth would have no effect; the key is \
+                 peer-transport-security.client-cert-auth",
+                "6: peer-transport-security.encryption-key-file would have no effect; the key is encryption-key-file \
+                 at the top level",
             ],
         );
     }

@@ -4,6 +4,7 @@
 //! No etcd flag is silently ignored: it is supported, accepted with a startup warning that explains why it has no
 //! effect, or rejected with a reason.
 
+use super::literal::parse_boolean;
 use Kind::{Bool, Bytes, Duration, Integer, List, Text, Urls};
 use Section::{
     Auth, Autopilot, Backup, Clustering, Features, Limits, Logging, Member, Monitoring, Security, Storage, Tracing,
@@ -125,6 +126,19 @@ pub struct Flag {
     pub status: Status,
     /// One line for `--help`. Empty for hidden flags.
     pub help: &'static str,
+}
+
+impl Flag {
+    /// The flag that this one is a deprecated name for, or else itself.
+    pub(super) fn target(&'static self) -> &'static Self {
+        if let Status::Alias(of) = self.status { find(of).unwrap_or(self) } else { self }
+    }
+
+    /// Whether setting `value` asks for nothing.
+    pub(super) fn is_default(&self, value: &str) -> bool {
+        let is_same_boolean = self.kind == Bool && parse_boolean(value) == parse_boolean(self.default);
+        value.is_empty() || value == self.default || is_same_boolean
+    }
 }
 
 const fn used(name: &'static str, default: &'static str, kind: Kind, section: Section, help: &'static str) -> Flag {
@@ -263,7 +277,7 @@ pub const FLAGS: &[Flag] = &[
         "",
         Text,
         Member,
-        "Path to a YAML configuration file; other flags and environment variables are then ignored",
+        "Path to a YAML configuration file, which replaces other flags and variables except the encryption keys",
     ),
     used(
         "advertise-client-urls",
@@ -471,6 +485,13 @@ pub const FLAGS: &[Flag] = &[
     used("encryption-key-command-timeout", "30s", Duration, Storage, "Timeout for a command that prints a key"),
     used("encryption-old-key-file", "", List, Storage, "Files with earlier encryption keys, for rotation"),
     used("encryption-old-key-command", "", Text, Storage, "Shell command that prints an earlier encryption key"),
+    used(
+        "allow-plaintext",
+        "false",
+        Bool,
+        Storage,
+        "Join an encrypted cluster without a key, or turn encryption on although earlier data cannot be encrypted",
+    ),
     used(
         "engine-cache-bytes",
         "0",
@@ -728,10 +749,10 @@ pub const FLAGS: &[Flag] = &[
     ),
     used(
         "cors",
-        "*",
+        "self",
         List,
         Security,
-        "Origins allowed to make cross-origin HTTP requests (CORS); * allows all, self only the member's own",
+        "Origins of the web pages that may call the member (CORS); * allows all, self only the member's own",
     ),
     used(
         "host-whitelist",

@@ -4,6 +4,7 @@
 mod access;
 mod autopilot;
 mod backup;
+mod beside_file;
 mod discovery;
 mod dump;
 mod encryption;
@@ -213,8 +214,8 @@ impl ServerConfig {
         if options.node.autopilot.is_some() || options.node.zone.is_some() || !options.drain_delay.is_zero() {
             return Err(StartError::config("--join, --zone and --drain-delay need ServerOptions::parse"));
         }
-        if options.node.encryption.is_some() {
-            return Err(StartError::config("an encryption key needs ServerOptions::parse"));
+        if options.node.encryption.is_some() || options.node.allow_plaintext {
+            return Err(StartError::config("an encryption key and --allow-plaintext need ServerOptions::parse"));
         }
         if !options.keyspace_listeners.is_empty() || options.keyspace_domain.is_some() {
             return Err(StartError::config("--listen-keyspace-urls and --keyspace-domain need ServerOptions::parse"));

@@ -1,7 +1,9 @@
 //! [`ServerOptions`]: settings that cannot be added to [`ServerConfig`] without breaking its API.
 
 use super::settings::Settings;
-use super::{Endpoint, ServerConfig, autopilot, backup, encryption, keyspace_urls, keyspaces, special_values};
+use super::{
+    Endpoint, ServerConfig, autopilot, backup, beside_file, encryption, keyspace_urls, keyspaces, special_values,
+};
 use crate::error::StartError;
 use quorate_node::NodeOptions;
 use std::ffi::OsString;
@@ -68,6 +70,7 @@ impl ServerOptions {
         let peers_authenticated = config.peer_tls.trusted_ca.is_some();
         node.check(&config.node, peers_authenticated).map_err(|error| StartError::config(error.to_string()))?;
         node.encryption = encryption::read(settings)?;
+        node.allow_plaintext = settings.boolean("allow-plaintext")?;
         config.warnings.extend(node.encryption.as_ref().and_then(quorate_node::Keyring::warning));
         let mut options = Self { node, keyspace_listeners, ..Self::default() };
         options.drain_delay = settings.duration("drain-delay")?;
@@ -85,6 +88,8 @@ impl ServerOptions {
                  user logs in with a certificate",
             ));
         }
+        config.check_certificates_are_required()?;
+        beside_file::check_first_start(settings, &config)?;
         options.keyspace_domain = keyspaces::domain(settings)?;
         options.advertised_keyspace_urls = keyspace_urls::read(settings, &config, &options)?;
         backup::read(settings, &mut options)?;

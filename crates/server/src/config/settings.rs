@@ -1,6 +1,7 @@
 //! Merges arguments, environment variables and the configuration file into one string per flag, and parses those
 //! strings into typed values on request. The parent module gives them their meaning.
 
+use super::beside_file::{self, Given};
 use super::file;
 use super::flags::{self, FLAGS, Flag, Kind, Status};
 use super::literal::{parse_boolean, parse_duration, parse_integer};
@@ -40,14 +41,16 @@ pub struct Settings {
     values: HashMap<&'static str, (String, Source)>,
     /// The configuration file, if there is one.
     file: Option<String>,
+    /// The flags on the command line that the file overrides.
+    pub(super) overridden_flags: Vec<&'static str>,
     /// Warnings to log once logging has started.
     pub warnings: Vec<String>,
 }
 
 impl Settings {
     /// Reads the arguments (without the program name) and the environment. Flags take precedence over `QUORATE_*`
-    /// variables, and those over `ETCD_*` variables. As in etcd, a configuration file replaces all three. Only the
-    /// `--force-new-cluster` flags apply beside it, because they are meant for one start.
+    /// variables, and those over `ETCD_*` variables. A configuration file replaces all three, with the exceptions in
+    /// [`beside_file`].
     pub fn read(
         args: impl IntoIterator<Item = OsString>,
         env: impl IntoIterator<Item = (String, String)>,
@@ -65,22 +68,50 @@ impl Settings {
         env.sort();
         if let Some(path) = config_file(&given, &env) {
             let mut settings = Self::read_file(&path)?;
-            let (recovery, given): (Vec<_>, Vec<_>) =
-                given.into_iter().partition(|(name, _)| name.starts_with("force-new-cluster"));
-            settings.read_flags(recovery)?;
-            let others = ignored(&given, &env);
-            if !others.is_empty() {
-                let names = others.join(", ");
-                settings.warnings.push(format!(
-                    "{path} overrides all flags and environment variables, as in etcd; ignoring {names}"
-                ));
-            }
+            let variables =
+                env.iter().cloned().filter(|(_, value)| !value.is_empty()).filter_map(|(variable, value)| {
+                    let (name, source) = flag_of_variable(&variable)?;
+                    Some(Given { flag: flags::find(&name)?, value, source, written_as: variable })
+                });
+            let arguments = given.into_iter().filter_map(|(name, value)| {
+                Some(Given { flag: flags::find(name)?, value, source: Source::Flag, written_as: format!("--{name}") })
+            });
+            let others = arguments.chain(variables).filter(|given| given.flag.name != "config-file");
+            beside_file::merge(&mut settings, &path, others.collect())?;
+            settings.reject_lost_variables(&env)?;
             return Ok(settings);
         }
         let mut settings = Self::default();
-        settings.read_env(env)?;
+        settings.read_env(&env)?;
         settings.read_flags(given)?;
+        settings.reject_lost_variables(&env)?;
         Ok(settings)
+    }
+
+    /// Rejects the variables that match no flag, and without which the member would lack a protection. Others only cause a
+    /// warning, because Kubernetes derives variables such as `ETCD_SERVICE_HOST` from the names of services.
+    fn reject_lost_variables(&self, env: &[(String, String)]) -> Result<(), StartError> {
+        let has_key = self.is_set("encryption-key-file") || self.is_set("encryption-key-command");
+        let is_unknown =
+            |variable: &str| flag_of_variable(variable).is_some_and(|(name, _)| flags::find(&name).is_none());
+        for (variable, value) in env {
+            if !has_key && !value.is_empty() && variable.starts_with("QUORATE_ENCRYPTION_KEY") && is_unknown(variable) {
+                return Err(StartError::config(format!(
+                    "{variable} would have no effect; set QUORATE_ENCRYPTION_KEY_FILE or QUORATE_ENCRYPTION_KEY_COMMAND"
+                )));
+            }
+        }
+        // These required certificates until etcd 3.4. Clients of etcd read them too, so they count only with TLS.
+        for (variable, cert, ca) in [
+            ("ETCD_CA_FILE", "cert-file", "trusted-ca-file"),
+            ("ETCD_PEER_CA_FILE", "peer-cert-file", "peer-trusted-ca-file"),
+        ] {
+            let is_given = env.iter().any(|(name, value)| name == variable && !value.is_empty());
+            if is_given && !self.text(cert).is_empty() && self.text(ca).is_empty() {
+                return Err(StartError::config(format!("{variable} would have no effect; the flag is --{ca}")));
+            }
+        }
+        Ok(())
     }
 
     fn read_flags(&mut self, given: Vec<(&str, String)>) -> Result<(), StartError> {
@@ -149,11 +180,11 @@ impl Settings {
         }
     }
 
-    fn read_env(&mut self, env: Vec<(String, String)>) -> Result<(), StartError> {
+    fn read_env(&mut self, env: &[(String, String)]) -> Result<(), StartError> {
         for (variable, value) in env {
-            let Some((name, source)) = flag_of_variable(&variable) else { continue };
+            let Some((name, source)) = flag_of_variable(variable) else { continue };
             match flags::find(&name) {
-                Some(flag) => self.set(flag, value, source)?,
+                Some(flag) => self.set(flag, value.clone(), source)?,
                 None if CLI_VARIABLES.contains(&name.as_str()) => {}
                 None => {
                     let hint = file::nearest(&name, FLAGS.iter().map(|flag| flag.name));
@@ -184,7 +215,7 @@ impl Settings {
         }
     }
 
-    fn set(&mut self, flag: &'static Flag, value: String, source: Source) -> Result<(), StartError> {
+    pub(super) fn set(&mut self, flag: &'static Flag, value: String, source: Source) -> Result<(), StartError> {
         // As in etcd, an empty variable counts as unset.
         if value.is_empty() && source != Source::Flag {
             return Ok(());
@@ -326,16 +357,6 @@ fn directory_of(path: &Path) -> std::io::Result<String> {
     file.into_os_string().into_string().map_err(|_| std::io::Error::other("its directory's name is not UTF-8"))
 }
 
-/// The flags and variables that are ignored because a configuration file is in use.
-fn ignored(given: &[(&str, String)], env: &[(String, String)]) -> Vec<String> {
-    let flags = given.iter().filter(|(name, _)| *name != "config-file").map(|(name, _)| format!("--{name}"));
-    let is_flag = |variable: &str| {
-        flag_of_variable(variable).is_some_and(|(name, _)| name != "config-file" && flags::find(&name).is_some())
-    };
-    let variables = env.iter().filter(|(variable, value)| !value.is_empty() && is_flag(variable));
-    flags.chain(variables.map(|(variable, _)| variable.clone())).collect()
-}
-
 /// Rewrites `-flag` as `--flag`. Go's `flag` package accepts both, but clap does not.
 fn double_dashes(args: impl IntoIterator<Item = OsString>) -> impl Iterator<Item = OsString> {
     let mut is_value = false;
@@ -410,6 +431,26 @@ mod tests {
         assert_eq!(read(&[], &[("ETCD_NONSENSE", "1")]).unwrap().warnings.len(), 1);
         let error = read(&["--listen-client-url=http://localhost:1"], &[]).unwrap_err().to_string();
         assert!(error.contains("--listen-client-urls"), "{error}");
+    }
+
+    #[test]
+    fn the_obsolete_ca_variable_is_refused_where_it_would_leave_tls_open() {
+        let env = [("ETCD_CA_FILE", "ca")];
+        let error = read(&["--cert-file=c"], &env).unwrap_err().to_string();
+        assert_eq!(error, "ETCD_CA_FILE would have no effect; the flag is --trusted-ca-file");
+        assert!(read(&["--cert-file=c", "--trusted-ca-file=ca"], &env).is_ok());
+        assert!(read(&[], &env).is_ok());
+    }
+
+    #[test]
+    fn a_mistyped_key_variable_is_refused_unless_there_is_a_key() {
+        let env = [("QUORATE_ENCRYPTION_KEY", "secret")];
+        let error = read(&[], &env).unwrap_err().to_string();
+        assert!(
+            error.starts_with("QUORATE_ENCRYPTION_KEY would have no effect") && !error.contains("secret"),
+            "{error}"
+        );
+        assert!(read(&["--encryption-key-command=printenv QUORATE_ENCRYPTION_KEY"], &env).is_ok());
     }
 
     #[test]

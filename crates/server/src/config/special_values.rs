@@ -12,6 +12,7 @@ use std::time::Duration;
 const DEFAULT_IF_EMPTY: &[&str] = &[
     "auto-compaction-mode",
     "auto-compaction-retention",
+    "cors",
     "data-dir",
     "initial-advertise-peer-urls",
     "listen-client-urls",

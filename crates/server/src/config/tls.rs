@@ -1,10 +1,10 @@
 //! Reads the client and peer TLS flags. [`crate::transport::tls`] loads the files they name.
 //!
-//! The rules are etcd's: setting a trusted CA requires client certificates even without `--client-cert-auth`, and
-//! certificates are ignored on `http` URLs, with a warning.
+//! As in etcd, setting a trusted CA requires client certificates even without `--client-cert-auth`, and an `http` URL
+//! beside an `https` one stays open. Unlike etcd, a member does not start if it asks for certificates and checks none.
 
-use super::Endpoint;
 use super::settings::Settings;
+use super::{Endpoint, ServerConfig};
 use crate::error::StartError;
 use quorate_tls::{Allowed, KeyPair, Policy};
 use std::path::PathBuf;
@@ -18,8 +18,7 @@ pub struct TlsConfig {
     pub dialling: Option<KeyPair>,
     /// The CA bundle for verifying the remote side's certificate.
     pub trusted_ca: Option<PathBuf>,
-    /// `--client-cert-auth`: requires client certificates even without `trusted_ca`, and uses the common name as the
-    /// user name.
+    /// `--client-cert-auth`: uses the common name as the user name. It needs `trusted_ca`.
     pub client_cert_auth: bool,
     /// The certificate revocation list.
     pub crl: Option<PathBuf>,
@@ -128,6 +127,42 @@ pub fn peers(
     check_endpoints(settings, &PEERS, &config, "listen-peer-urls", endpoints)?;
     config.check_address = !settings.boolean("peer-skip-client-san-verification")?;
     Ok(config)
+}
+
+impl ServerConfig {
+    /// Rejects settings that ask for certificates, and would admit a stranger on every listener all the same.
+    pub(crate) fn check_certificates_are_required(&self) -> Result<(), StartError> {
+        for (names, config) in [(&CLIENTS, &self.client_tls), (&PEERS, &self.peer_tls)] {
+            if config.client_cert_auth && config.trusted_ca.is_none() {
+                return Err(StartError::config(format!(
+                    "--{} needs --{}; to accept a certificate from any public CA, name the system's CA bundle there",
+                    names.client_cert_auth, names.trusted_ca
+                )));
+            }
+        }
+        let unenforced = |flag: &str, urls: &str| {
+            Err(StartError::config(format!(
+                "--{flag} asks for certificates, but --{urls} has no https URL, so anyone could connect; use https, or \
+                 remove --{flag}"
+            )))
+        };
+        let has_tls = |endpoints: &[Endpoint]| endpoints.iter().any(Endpoint::is_tls);
+        if !has_tls(&self.listen_client) && !has_tls(&self.listen_http) {
+            if self.client_tls.client_cert_auth {
+                return unenforced(CLIENTS.client_cert_auth, "listen-client-urls");
+            }
+            // The CA may be there to protect the metrics alone.
+            if self.client_tls.trusted_ca.is_some() && !has_tls(&self.listen_metrics) {
+                return unenforced(CLIENTS.trusted_ca, "listen-client-urls");
+            }
+        }
+        // A running cluster passes through this state when it turns peer TLS on.
+        let has_plain_peers = !self.listen_peers.is_empty() && !has_tls(&self.listen_peers);
+        if self.peer_tls.client_cert_auth && has_plain_peers && self.is_first_start() {
+            return unenforced(PEERS.client_cert_auth, "listen-peer-urls");
+        }
+        Ok(())
+    }
 }
 
 fn hosts(endpoints: &[&Endpoint]) -> Vec<String> {
@@ -252,7 +287,6 @@ fn check_endpoints(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::ServerConfig;
     use std::ffi::OsString;
 
     fn parse(args: &[&str]) -> Result<ServerConfig, String> {
@@ -268,11 +302,40 @@ mod tests {
         for (args, required) in [
             (&[][..], false),
             (&["--trusted-ca-file=ca"], true),
-            (&["--client-cert-auth"], true),
+            (&["--client-cert-auth", "--trusted-ca-file=ca"], true),
             (&["--client-cert-auth=false", "--trusted-ca-file=ca"], true),
         ] {
             let config = parse(&[FILES, SERVE, args].concat()).unwrap();
             assert_eq!(config.client_tls.asks_for_certificates(), required, "{args:?}");
+        }
+    }
+
+    #[test]
+    fn certificates_that_no_listener_would_check_are_refused() {
+        const CA: &str = "--trusted-ca-file=ca";
+        const AUTH: &str = "--client-cert-auth";
+        const METRICS: &str = "--listen-metrics-urls=https://127.0.0.1:2381";
+        const PEER_CA: &str = "--peer-trusted-ca-file=ca";
+        const PEER_AUTH: &str = "--peer-client-cert-auth";
+        const BOTH: &str = "--listen-client-urls=https://10.0.0.1:2379,http://127.0.0.1:2379";
+        for (args, refusal) in [
+            (&[CA, AUTH][..], Some("--client-cert-auth asks for certificates")),
+            (&[CA, AUTH, METRICS], Some("--client-cert-auth asks for certificates")),
+            (&[CA], Some("--trusted-ca-file asks for certificates")),
+            (&[SERVE[0], SERVE[1], AUTH], Some("--client-cert-auth needs --trusted-ca-file")),
+            (&[PEER_AUTH], Some("--peer-client-cert-auth needs --peer-trusted-ca-file")),
+            (&[PEER_CA, PEER_AUTH], Some("--peer-client-cert-auth asks for certificates")),
+            (&[CA, METRICS], None),
+            (&[PEER_CA], None),
+            (&[BOTH, SERVE[1], CA, AUTH], None),
+            (&["--listen-keyspace-urls=shop=https://127.0.0.1:2391", CA, AUTH], None),
+        ] {
+            let parsed = crate::ServerOptions::parse([FILES, args].concat().into_iter().map(OsString::from), []);
+            match (parsed.map_err(|error| error.to_string()), refusal) {
+                (Ok(_), None) => {}
+                (Err(error), Some(refusal)) => assert!(error.starts_with(refusal), "{args:?}: {error}"),
+                (outcome, _) => panic!("{args:?}: {:?}", outcome.err()),
+            }
         }
     }
 
@@ -299,7 +362,7 @@ mod tests {
             ["--client-cert-allowed-cn=a,b", "--trusted-ca-file=ca"],
             ["--peer-cert-allowed-cn=a,b", "--peer-trusted-ca-file=ca"],
         ] {
-            let config = parse(&args).unwrap();
+            let config = parse(&[FILES, SERVE, &args].concat()).unwrap();
             let names = Allowed::CommonNames(vec!["a".into(), "b".into()]);
             assert!([config.client_tls.allowed, config.peer_tls.allowed].contains(&names), "{args:?}");
         }

@@ -59,8 +59,9 @@ pub async fn cors(State(access): State<Arc<Access>>, request: Request, next: Nex
 
 /// Enforces `--host-whitelist` on plaintext connections. TLS already prevents DNS rebinding.
 pub async fn check_host(State(access): State<Arc<Access>>, request: Request, next: Next) -> Response {
-    let is_plaintext = request.extensions().get::<Arc<Connection>>().is_some_and(|peer| !peer.encrypted);
-    if is_plaintext && let Err((code, text)) = access.check_host(request.uri(), request.headers()) {
+    if !is_tls(request.extensions())
+        && let Err((code, text)) = access.check_host(request.uri(), request.headers())
+    {
         discard_body(request).await;
         return failure(code, &text).into_response();
     }
@@ -71,11 +72,17 @@ pub async fn check_host(State(access): State<Arc<Access>>, request: Request, nex
 /// POST to any origin without a preflight request.
 pub async fn check_origin(State(access): State<Arc<Access>>, request: Request, next: Next) -> Response {
     let is_checked = !request.method().is_safe() || access.checks_reads();
-    if is_checked && !access.admits_request(request.uri(), request.headers()) {
+    if is_checked && !access.admits_request(request.uri(), request.headers(), is_tls(request.extensions())) {
         discard_body(request).await;
-        return failure(StatusCode::FORBIDDEN, "cross-origin request rejected; see --cors").into_response();
+        return failure(StatusCode::FORBIDDEN, "cross-origin request rejected; to allow it, add its Origin to --cors")
+            .into_response();
     }
     next.run(request).await
+}
+
+/// Whether the request with these extensions arrived over TLS.
+pub fn is_tls(extensions: &Extensions) -> bool {
+    extensions.get::<Arc<Connection>>().is_some_and(|peer| peer.encrypted)
 }
 
 /// Responds to OPTIONS with an empty 200, except on `/leader`: OPTIONS is HAProxy's default check method.

@@ -169,7 +169,9 @@ impl Server {
     /// # Errors
     /// As [`Server::start`].
     pub async fn start_with(mut config: ServerConfig, options: &ServerOptions) -> Result<Self, StartError> {
+        config.check_certificates_are_required()?;
         data_dir::prepare(&mut config.node, options.node.encryption.as_ref()).await?;
+        data_dir::encrypt_set_aside(&config.node, &options.node).await?;
         config.discover().await?;
         config.check_first_start()?;
         config.check_listeners()?;

@@ -62,6 +62,17 @@ async fn other_origins_and_unknown_hosts_cannot_write() {
 }
 
 #[tokio::test]
+async fn by_default_only_the_members_own_pages_can_write() {
+    let server = start(&[]).await;
+    assert_eq!(put(&server, "localhost:1", "http://page.example").await, "403");
+    // A page that has pointed its own name at the member.
+    assert_eq!(put(&server, "page.example:1", "http://page.example:1").await, "403");
+    assert_eq!(server.server.node().keyspace().get("k").await.unwrap(), None);
+    assert_eq!(put(&server, "localhost:1", "http://localhost:1").await, "200");
+    server.server.shutdown().await;
+}
+
+#[tokio::test]
 async fn only_self_also_rejects_requests_that_change_nothing() {
     for (flag, expected) in [("--cors=self", "403"), ("--cors=http://tool.example", "200")] {
         let server = start(&[flag]).await;

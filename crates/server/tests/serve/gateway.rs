@@ -317,7 +317,9 @@ async fn a_message_with_many_values_does_not_block_other_clients() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_websocket_from_a_disallowed_origin_is_rejected() {
     for (flags, origin, expected) in [
-        (&[][..], Some("http://page.example"), 101),
+        (&[][..], Some("http://page.example"), 403),
+        (&[], None, 101),
+        (&["--cors=*"], Some("http://page.example"), 101),
         (&["--cors=http://page.example:80"], Some("http://page.example:80"), 101),
         (&["--cors=http://page.example:80"], Some("http://other.example:80"), 403),
         (&["--cors=http://page.example:80"], None, 101),

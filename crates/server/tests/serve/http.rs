@@ -44,7 +44,7 @@ async fn paths_have_etcds_bodies() {
 
 #[tokio::test]
 async fn responses_have_etcds_headers() {
-    let server = start(&[]).await;
+    let server = start(&["--cors=*"]).await;
     let cors = [
         "access-control-allow-origin: *",
         "access-control-allow-headers: accept, content-type, authorization",

@@ -4,8 +4,10 @@ use super::ADDRESSES_MAX;
 use super::candidate_file::CandidateState;
 use super::formation::{self, Decision, FormStep, Survey, Voters};
 use super::rpc::{Address, Rpc, RpcError, rejected};
-use crate::common::config::{Config, InitialClusterState};
+use crate::common::config::InitialClusterState;
+use crate::common::config_error::ConfigError;
 use crate::common::error::Error;
+use crate::common::settings::Settings;
 use crate::data_dir::identity::{self, DataIdentity};
 use crate::peer;
 use futures::future::{join_all, select_all};
@@ -31,7 +33,7 @@ const CALLER_TTL: Duration = Duration::from_secs(10);
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Returns this member's identity once it has a cluster. Waits for as long as it takes.
-pub(crate) async fn find_cluster(config: &Config, rpc: &Rpc) -> Result<DataIdentity, Error> {
+pub(crate) async fn find_cluster(config: &Settings, rpc: &Rpc) -> Result<DataIdentity, Error> {
     let env = rpc.env.as_ref();
     let listeners = peer::open_listeners(config, env).await?;
     let state = CandidateState::load(&config.data_dir, env)?.unwrap_or_else(|| CandidateState::new(env));
@@ -49,7 +51,7 @@ pub(crate) async fn find_cluster(config: &Config, rpc: &Rpc) -> Result<DataIdent
 }
 
 struct Candidate<'a> {
-    config: &'a Config,
+    config: &'a Settings,
     rpc: &'a Rpc,
     /// Always equal to the file.
     state: Mutex<CandidateState>,
@@ -74,6 +76,9 @@ impl Candidate<'_> {
             let survey = self.survey().await;
             if let Some((_, member)) = formation::members(&survey).next() {
                 self.update(|state| state.seen_cluster = member.cluster_id)?;
+            }
+            if self.config.shuns_encrypted_clusters() && survey.values().flatten().any(|other| other.is_encrypted) {
+                return Err(ConfigError::KeyMissing.into());
             }
             let me = self.state.lock().id;
             let previous = unchanged_since.take();

@@ -78,6 +78,7 @@ pub(crate) struct Rpc {
     pub(super) peer_urls: Vec<String>,
     zone: String,
     cluster_token: String,
+    is_encrypted: bool,
 }
 
 impl Rpc {
@@ -89,6 +90,7 @@ impl Rpc {
             peer_urls: config.initial_advertise_peer_urls.clone(),
             zone: config.options.zone.clone().unwrap_or_default(),
             cluster_token: config.initial_cluster_token.clone(),
+            is_encrypted: config.options.encryption.is_some(),
         }))
     }
 
@@ -138,6 +140,7 @@ impl Rpc {
             state: Some(state),
             sender_removed: false,
             released_replica_ids: Vec::new(),
+            is_encrypted: self.is_encrypted,
         }
     }
 

@@ -6,6 +6,7 @@ use super::input::{self, Input};
 use super::routes::Route;
 use super::{Call, reply};
 use crate::grpc::SharedState;
+use crate::http::middleware::is_tls;
 use crate::request::limits::Slot;
 use crate::transport::{Body, CHUNK_BYTES, ConnectionPermit, SendProgress};
 use bytes::{BufMut, Bytes, BytesMut};
@@ -46,7 +47,7 @@ fn header_contains(headers: &HeaderMap, name: header::HeaderName, word: &str) ->
 /// Accepts the handshake and spawns a task that serves the method on the upgraded connection.
 pub fn upgrade(shared: &Arc<SharedState>, route: Route, head: &mut request::Parts) -> Response<Body> {
     // The same-origin policy does not cover WebSockets, so the server must check the origin.
-    if !shared.access.admits_request(&head.uri, &head.headers) {
+    if !shared.access.admits_request(&head.uri, &head.headers, is_tls(&head.extensions)) {
         return reply::text(StatusCode::FORBIDDEN);
     }
     let key = head.headers.get(header::SEC_WEBSOCKET_KEY).map(|key| derive_accept_key(key.as_bytes()));

@@ -10,10 +10,12 @@ mod files;
 mod import;
 mod layout;
 mod reset;
+mod set_aside;
 mod staging;
 
 pub(crate) use layout::effective_wal_dir;
 pub(crate) use reset::schedule as schedule_reset;
+pub(crate) use set_aside::encrypt as encrypt_set_aside;
 pub(crate) use staging::stage_restored;
 
 use crate::error::StartError;
@@ -44,9 +46,6 @@ pub(crate) async fn prepare(config: &mut Config, keyring: Option<&Keyring>) -> R
     if DirId::of(&config.data_dir).is_ok() {
         quorate_node::check_key(&config.data_dir, keyring, &OsEnv::new())?;
     }
-    if let Some(keyring) = keyring {
-        warn_about_retained_data(Layout(&config.data_dir), keyring);
-    }
     config.wal_dir = config.wal_dir.take().map(effective_wal_dir);
     Ok(())
 }
@@ -56,18 +55,6 @@ pub(crate) fn offline_wal_dir(data_dir: &Path, wal_dir: PathBuf) -> PathBuf {
     let wal_dir = effective_wal_dir(wal_dir);
     let set_aside = wal_dir.join(reset::REMOVED_WAL);
     if data_dir.ends_with(reset::REMOVED) && set_aside.is_dir() { set_aside } else { wal_dir }
-}
-
-/// Data that was set aside is the operator's to delete, and encrypting the member does not cover it.
-fn warn_about_retained_data(layout: Layout<'_>, keyring: &Keyring) {
-    let names = files::names(layout.0).unwrap_or_default();
-    let aside = names.iter().filter(|name| name.starts_with("replaced-") || *name == reset::REMOVED);
-    let opens_with = |path: &Path, keyring| quorate_node::check_key(path, keyring, &OsEnv::new()).is_ok();
-    let is_encrypted = |path: &Path| opens_with(path, Some(keyring)) && !opens_with(path, None);
-    let plain = aside.map(|name| layout.0.join(name)).filter(|path| !is_encrypted(path));
-    for path in plain.chain([layout.etcd_db()]).filter(|path| path.exists()) {
-        tracing::warn!(path = %path.display(), "this earlier data may be unencrypted; delete it when no longer needed");
-    }
 }
 
 async fn run_steps(config: &Config, keyring: Option<&Keyring>) -> Result<(), Error> {

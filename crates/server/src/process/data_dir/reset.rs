@@ -52,7 +52,7 @@ pub(super) async fn finish(config: &mut Config) -> Result<(), Error> {
     Ok(())
 }
 
-async fn lock(config: &Config) -> Result<impl Sized + use<>, Error> {
+pub(super) async fn lock(config: &Config) -> Result<impl Sized + use<>, Error> {
     let deadline = Instant::now() + LOCK_TIMEOUT;
     loop {
         match quorate_node::claim(config, &OsEnv::new()) {
