@@ -77,7 +77,7 @@ def site(daemons: Daemons, work: Path) -> Site:
 def test_keyspaces_return_with_their_data_settings_and_authentication(site: Site, work: Path) -> None:
     run(QUORATE, "cert", "ca", "--dir", work / "tenant")
     limits = ("--quota=2MiB", "--weight=3", "--rate-limit=500", "--retention=2h", "--protect", "--leader-zone=a")
-    site.cli("keyspace", "create", "open", *limits, f"--client-ca-file={work}/tenant/ca.crt")
+    site.cli("keyspace", "create", "open", "--open", *limits, f"--client-ca-file={work}/tenant/ca.crt")
     site.cli("keyspace", "update", "default", "--leader-zone=a")
     site.cli("--keyspace=open", "put", "key", "confidential")
     site.cli("user", "add", "root", "--no-password")

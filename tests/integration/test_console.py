@@ -456,7 +456,7 @@ def test_a_reader_can_preview_a_revert_but_neither_write_nor_locate_the_backup(p
     revision = put(member, "mode", "old")
     put(member, "mode", "new")
     for line in [
-        "keyspace create team-a",
+        "keyspace create team-a --open",
         "role add reader",
         "role grant-permission reader read mode",
         "user add ann:pw",
@@ -973,8 +973,8 @@ def test_ui_signs_in_with_a_client_certificate_and_fails_over(page, daemons, wor
     tls = [f"--cacert={certs}/ca.crt", f"--cert={certs}/client.crt", f"--key={certs}/client.key"]
     cluster = Cluster(daemons, work, flags=lambda _: flags, client_tls=tls)
     wait_for("a write", lambda: try_put(cluster, "before"))
-    # The keyspace comes first, so that it starts with authentication off.
-    for line in ["keyspace create team-a", "user add root --no-password", "user grant-role root root", "auth enable"]:
+    cluster.cli("keyspace", "create", "team-a", "--open")
+    for line in ["user add root --no-password", "user grant-role root root", "auth enable"]:
         cluster.cli(*line.split())
     endpoints = "--endpoints=" + ",".join(cluster.endpoints)
     without_certificate = run(QUORATE, "ui", endpoints, tls[0], "--command-timeout=1s", check=False)

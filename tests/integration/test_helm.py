@@ -429,6 +429,7 @@ def test_upgrade_roll_back_and_restore_with_every_feature(protection: Protection
 
     release.cli("user", "add", "root", "--no-password")
     release.cli("user", "grant-role", "root", "root")
+    release.cli("keyspace", "update", "orders", "--open")
     release.cli("auth", "enable")
     release.helm("test", "quorate")
     release.cli("put", "greeting", "hello")

@@ -165,6 +165,12 @@ impl Error {
             || matches!(self, Error::WatchCanceled { reason } if reason.ends_with(text::PERMISSION_DENIED))
     }
 
+    /// Whether a keyspace could not be managed from the open default keyspace, but could by its own root.
+    #[doc(hidden)]
+    pub fn needs_own_root(&self) -> bool {
+        matches!(self, Error::Rejected { code: Code::PermissionDenied, message, .. } if message.contains("its own root"))
+    }
+
     /// Whether the call was a write that may or may not have been applied.
     pub fn is_unknown_outcome(&self) -> bool {
         matches!(self, Error::UnknownOutcome { .. })

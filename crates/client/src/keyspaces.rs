@@ -119,6 +119,13 @@ impl KeyspaceOptions {
         self
     }
 
+    /// Declares that the keyspace may have authentication off while the default keyspace has it on. Otherwise an open
+    /// keyspace makes `AuthEnable` fail there, and a new one gets a root password. It does not turn authentication off.
+    pub fn open(mut self, open: bool) -> Self {
+        self.settings.open = Some(open);
+        self
+    }
+
     /// Backs the keyspace up continuously to this URL. An empty URL stops the backup.
     pub fn backup_url(mut self, url: impl Into<String>) -> Self {
         self.settings.backup_url = Some(url.into());
@@ -164,6 +171,9 @@ impl Client {
     }
 
     /// Changes the settings that `options` sets. Replicas move afterwards, in the background.
+    ///
+    /// If the keyspace has authentication on and the default keyspace does not, this and a deletion need a client that has
+    /// selected the keyspace, and has its root role.
     ///
     /// # Errors
     /// [`Error::Rejected`] if the keyspace does not exist or a setting is invalid. Otherwise as for

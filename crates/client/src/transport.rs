@@ -84,6 +84,12 @@ impl Method {
         self.needs_leader && PATHS.iter().any(|prefix| self.path.starts_with(prefix))
     }
 
+    /// Whether a member with authentication off may allow the call only from its own machine.
+    fn may_need_local_caller(self) -> bool {
+        const PATHS: [&str; 3] = ["/quorate.v1.Recovery/", "/quorate.v1.Keyspaces/", "/quorate.v1.Fleet/"];
+        PATHS.iter().any(|prefix| self.path.starts_with(prefix))
+    }
+
     /// Whether the call concerns the member that receives it, so that it must go to a configured endpoint.
     fn targets_member(self) -> bool {
         const PATHS: [&str; 3] =
@@ -256,11 +262,7 @@ impl Transport {
             if attempts.seeks_leader {
                 request.metadata_mut().insert(LEADER_METADATA, MetadataValue::from_static("true"));
             }
-            if (self.options.is_for_outages() || method.path.starts_with("/quorate.v1.Recovery/"))
-                && let Ok(dialed) = endpoint.endpoint.authority().parse()
-            {
-                request.metadata_mut().insert(DIALED_METADATA, dialed);
-            }
+            self.name_dialed_address(method, &endpoint, &mut request);
             let attempt = async {
                 let grpc = grpc(channel).await?;
                 K::send(grpc, request, path(method.path)).await
@@ -316,9 +318,10 @@ impl Transport {
             other => Status::unavailable(other.to_string()),
         })?;
         let (endpoint, channel) = self.connect_once(method, deadline).await?;
+        let mut request = self.request(method, requests, token.as_ref(), None);
+        self.name_dialed_address(method, &endpoint, &mut request);
         let opening = async {
             let mut grpc = grpc(channel).await?;
-            let request = self.request(method, requests, token.as_ref(), None);
             grpc.streaming(request, path(method.path), ProstCodec::default()).await
         };
         let can_fail_over = self.endpoints_for(method).len() > 1;
@@ -439,6 +442,15 @@ impl Transport {
             metadata.insert("hasleader", MetadataValue::<Ascii>::from_static("true"));
         }
         request
+    }
+
+    /// Adds [`DIALED_METADATA`] to the calls that need it.
+    fn name_dialed_address<Req>(&self, method: Method, endpoint: &Backend, request: &mut Request<Req>) {
+        if (self.options.is_for_outages() || method.may_need_local_caller())
+            && let Ok(dialed) = endpoint.endpoint.authority().parse()
+        {
+            request.metadata_mut().insert(DIALED_METADATA, dialed);
+        }
     }
 }
 

@@ -476,6 +476,9 @@ pub struct Tombstone {
     /// The keyspace that an undelete has created, or 0. The tombstone is dropped when that becomes ready.
     #[prost(uint32, tag = "4")]
     pub successor_id: u32,
+    /// As in quorate.v1.DeletedKeyspace.
+    #[prost(bool, optional, tag = "5")]
+    pub is_auth_enabled: ::core::option::Option<bool>,
 }
 /// Excludes `end`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -570,7 +573,7 @@ pub struct Replica {
 pub struct Request {
     #[prost(
         oneof = "request::Kind",
-        tags = "1, 20, 2, 7, 8, 9, 12, 13, 14, 3, 4, 5, 6, 10, 11, 15"
+        tags = "1, 20, 2, 7, 8, 9, 12, 13, 14, 3, 4, 5, 6, 10, 11, 15, 16"
     )]
     pub kind: ::core::option::Option<request::Kind>,
 }
@@ -617,7 +620,17 @@ pub mod request {
         ScaleDown(crate::quorate_v1::ScaleDownRequest),
         #[prost(message, tag = "15")]
         Purge(super::Purge),
+        #[prost(message, tag = "16")]
+        SurveyedDelete(super::SurveyedDelete),
     }
+}
+/// A deletion, with what the sender has learned for the tombstone. Version 0.4.0 knows only `delete`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SurveyedDelete {
+    #[prost(message, optional, tag = "1")]
+    pub request: ::core::option::Option<crate::quorate_v1::KeyspaceDeleteRequest>,
+    #[prost(bool, tag = "2")]
+    pub is_auth_enabled: bool,
 }
 /// Drops tombstones.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -887,6 +900,17 @@ pub struct ReplicaReport {
     /// The limit of `size_bytes`: the keyspace's quota, or else the member's. 0 if only the disk limits it.
     #[prost(uint64, tag = "28")]
     pub quota_bytes: u64,
+    /// Not set by version 0.4.0.
+    #[prost(message, optional, tag = "29")]
+    pub auth: ::core::option::Option<AuthSwitch>,
+}
+/// Whether authentication is on in a replica that has applied the log up to this index.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AuthSwitch {
+    #[prost(bool, tag = "1")]
+    pub is_enabled: bool,
+    #[prost(uint64, tag = "2")]
+    pub applied_index: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Leadership {

@@ -2721,6 +2721,9 @@ pub struct KeyspaceSettings {
     /// Whether every attempt to delete the keyspace fails. By default, false.
     #[prost(bool, optional, tag = "11")]
     pub protect: ::core::option::Option<bool>,
+    /// Declares that it may have authentication off while the default keyspace has it on. By default, false.
+    #[prost(bool, optional, tag = "12")]
+    pub open: ::core::option::Option<bool>,
     /// Set by the cluster while `replicas` is below 3. If false, that was the default, and rises with the cluster. Absent
     /// in a keyspace from 0.4.0 or earlier, which keeps its number. An update ignores it.
     #[prost(bool, optional, tag = "14")]
@@ -2748,7 +2751,7 @@ pub struct KeyspaceCreateRequest {
     #[prost(message, optional, tag = "2")]
     pub settings: ::core::option::Option<KeyspaceSettings>,
     /// If set, the keyspace starts with authentication on and a user `root`. If it is empty and the default keyspace has
-    /// authentication on, the server generates one.
+    /// authentication on, the server generates one, unless the settings have `open`.
     #[prost(string, tag = "3")]
     pub root_password: ::prost::alloc::string::String,
 }
@@ -2935,6 +2938,9 @@ pub struct KeyspaceStatus {
     /// How much of its quota the fullest replica uses, in thousandths. Unset if no replica reports a quota.
     #[prost(uint64, optional, tag = "23")]
     pub quota_permille: ::core::option::Option<u64>,
+    /// According to the most advanced replica that responds. Unset if none does, or if they run version 0.4.0.
+    #[prost(bool, optional, tag = "24")]
+    pub is_auth_enabled: ::core::option::Option<bool>,
     /// Identifies the history that the leader continues, and changes with each recovery. 0 if unknown.
     #[prost(uint64, tag = "30")]
     pub history_id: u64,
@@ -3066,7 +3072,8 @@ pub mod keyspaces_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Calls must go to the default keyspace, and need its root role while authentication is on.
+    /// Calls must go to the default keyspace, and need its root role while authentication is on. While it is off, the update
+    /// or deletion of a keyspace that has it on must go to that keyspace, and needs the root role there.
     #[derive(Debug, Clone)]
     pub struct KeyspacesClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -3361,7 +3368,8 @@ pub mod keyspaces_server {
             tonic::Status,
         >;
     }
-    /// Calls must go to the default keyspace, and need its root role while authentication is on.
+    /// Calls must go to the default keyspace, and need its root role while authentication is on. While it is off, the update
+    /// or deletion of a keyspace that has it on must go to that keyspace, and needs the root role there.
     #[derive(Debug)]
     pub struct KeyspacesServer<T> {
         inner: Arc<T>,
@@ -4972,6 +4980,9 @@ pub struct DeletedKeyspace {
     /// Why those copies may lack acknowledged writes. Empty if the first has them all.
     #[prost(string, tag = "7")]
     pub obstacle: ::prost::alloc::string::String,
+    /// At its deletion. True if no replica could tell, and unset if a member ran version 0.4.0.
+    #[prost(bool, optional, tag = "8")]
+    pub is_auth_enabled: ::core::option::Option<bool>,
 }
 /// One member's copy of a keyspace.
 #[non_exhaustive]

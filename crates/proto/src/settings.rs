@@ -62,6 +62,7 @@ settings! {
     backup_url = String::new(),
     client_ca = String::new(),
     protect = false,
+    open = false,
 }
 
 fn is_chosen<T: Default + PartialEq>(value: &T, default: T) -> bool {

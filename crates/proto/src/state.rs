@@ -86,6 +86,21 @@ impl KeyspaceStatus {
         self.replicas.iter().find(|replica| replica.role() == ReplicaRole::Leader)
     }
 
+    /// Whether authentication is known to be on.
+    pub fn is_locked(&self) -> bool {
+        self.is_auth_enabled == Some(true)
+    }
+
+    /// Whether authentication is known to be off.
+    pub fn is_open(&self) -> bool {
+        self.is_auth_enabled == Some(false)
+    }
+
+    /// Whether its settings allow authentication to be off while the default keyspace has it on.
+    pub fn is_declared_open(&self) -> bool {
+        self.settings.as_ref().is_some_and(|settings| settings.open())
+    }
+
     /// `problems` ends with one entry for each alarm.
     pub fn problems_besides_alarms(&self) -> &[String] {
         &self.problems[..self.problems.len().saturating_sub(self.alarms.len())]

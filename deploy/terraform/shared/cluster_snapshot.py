@@ -187,6 +187,17 @@ def restore_keyspace(quorate: Quorate, name: str, keyspace: Any, snapshot: Path,
     options += [f"--replicas={replicas}"] if replicas else []
     options += [f"--zones={','.join(settings['zones'])}"] if settings["zones"] else []
     options += ["--client-ca-file=-"] if settings.get("client_ca") else []
+    # Afterwards, these could need the keyspace's own root.
+    flags = {
+        "weight": settings["weight"],
+        "rate-limit": settings["requests_per_second"],
+        "retention": settings["retention_seconds"] and f"{settings['retention_seconds']}s",
+        "retention-revisions": settings["retention_revisions"],
+        "backup-url": settings["backup_url"],
+        "protect": settings.get("protect") and "true",
+        "open": settings.get("open") and "true",
+    }
+    options += [f"--{flag}={value}" for flag, value in flags.items() if value]
     restored = quorate.json("keyspace", "restore", name, snapshot, *options, stdin=settings.get("client_ca", ""))
 
     # If the default keyspace has authentication on, the restore turns it on in one that was saved without it.
@@ -195,16 +206,7 @@ def restore_keyspace(quorate: Quorate, name: str, keyspace: Any, snapshot: Path,
         quorate.run("auth", "disable", env=login)
         quorate.run(f"--keyspace={name}", "user", "delete", "root")
 
-    flags = {
-        "weight": settings["weight"],
-        "rate-limit": settings["requests_per_second"],
-        "retention": settings["retention_seconds"] and f"{settings['retention_seconds']}s",
-        "retention-revisions": settings["retention_revisions"],
-        "backup-url": settings["backup_url"],
-        "protect": settings.get("protect") and "true",
-    }
-    options = [f"--{flag}={value}" for flag, value in flags.items() if value]
-    quorate.run("keyspace", "update", name, f"--quota={settings['quota_bytes']}", *options)
+    quorate.run("keyspace", "update", name, f"--quota={settings['quota_bytes']}")
     if replicas < settings["replicas"]:
         quorate.run("keyspace", "update", name, f"--replicas={settings['replicas']}")
 

@@ -76,7 +76,7 @@ async fn every_user_is_warned_of_a_named_keyspace_that_nears_its_own_or_the_memb
     for (name, options, bytes) in
         [("inherits", "", 600_000), ("own", " --quota 2MiB", 1_200_000), ("roomy", " --quota 9MiB", 900_000)]
     {
-        cli.run(&format!("keyspace create {name}{options}"));
+        cli.run(&format!("keyspace create {name} --open{options}"));
         let options = ConnectOptions::new().timeout(WAIT_TIMEOUT).keyspace(name);
         let client = Client::connect(cluster.endpoints(), options).await.unwrap();
         client.put("large", vec![0u8; bytes], None).await.unwrap();

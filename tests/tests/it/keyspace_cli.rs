@@ -76,7 +76,7 @@ async fn a_keyspace_is_created_used_changed_and_deleted() {
     cli.run("--keyspace a keyspace update a --weight 4 --rate-limit 5000 --retention-revisions 100");
     let settings = json!({
         "replicas": 1, "zones": [], "quota_bytes": 64 << 20, "requests_per_second": 5000, "retention_seconds": 0,
-        "leader_zone": "", "weight": 4, "protect": false,
+        "leader_zone": "", "weight": 4, "protect": false, "open": false,
         "retention_revisions": 100, "backup_url": "",
     });
     assert_eq!(cli.json("keyspace status a")["settings"], settings);

@@ -25,8 +25,11 @@ async fn the_check_covers_a_keyspaces_quota_backup_and_quorum() {
     std::fs::write(&not_a_directory, "").unwrap();
     let url = format!("file://{}/archive", not_a_directory.display());
     let admin = Client::connect([&endpoint], ConnectOptions::new().timeout(WAIT_TIMEOUT)).await.unwrap();
-    admin.keyspace_create("small", KeyspaceOptions::new().quota_bytes(1 << 20).backup_url(&url), None).await.unwrap();
-    admin.keyspace_create("single", KeyspaceOptions::new().replicas(1).zones(["b"]), None).await.unwrap();
+    admin
+        .keyspace_create("small", KeyspaceOptions::new().open(true).quota_bytes(1 << 20).backup_url(&url), None)
+        .await
+        .unwrap();
+    admin.keyspace_create("single", KeyspaceOptions::new().open(true).replicas(1).zones(["b"]), None).await.unwrap();
 
     let has_backup_error = async || run("--keyspace small check health --cluster").contains("cannot write the backup");
     eventually("the failing backup", has_backup_error).await;

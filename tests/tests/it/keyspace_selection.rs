@@ -100,8 +100,8 @@ async fn server_names_and_listeners_select_a_keyspace_with_its_own_users() {
         command.args([format!("Quorate-Keyspace: {keyspace}"), format!("{}/v3/{path}", cluster.endpoint(member))]);
         String::from_utf8_lossy(&command.output().expect("curl").stdout).into_owned()
     };
-    admin.keyspace_create("open", KeyspaceOptions::new().replicas(1), None).await.expect("a keyspace");
-    admin.keyspace_create("both", KeyspaceOptions::new(), None).await.expect("a keyspace");
+    admin.keyspace_create("open", KeyspaceOptions::new().open(true).replicas(1), None).await.expect("a keyspace");
+    admin.keyspace_create("both", KeyspaceOptions::new().open(true), None).await.expect("a keyspace");
 
     // A client that selects by name gets each member's name for the keyspace, and each of those selects it.
     let by_name = |member: usize, path: &str, arguments: &[&str]| {

@@ -25,6 +25,7 @@ mod frozen_disk;
 mod go;
 mod home;
 mod import_export;
+mod keyspace_auth;
 mod keyspace_cli;
 mod keyspace_files;
 mod keyspace_health;

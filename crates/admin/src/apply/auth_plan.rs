@@ -22,6 +22,8 @@ pub(super) struct Caller {
 pub(super) struct AuthPlanner<'a, 'p> {
     pub keyspace: &'p str,
     pub scope: &'a Scope,
+    /// Whether authentication is to be on. `None` leaves it as it is.
+    pub auth: Option<bool>,
     pub observed: &'p Observed,
     pub caller: &'p Caller,
     pub prune: bool,
@@ -40,7 +42,7 @@ impl<'a> AuthPlanner<'a, '_> {
     }
 
     fn is_enabling(&self) -> bool {
-        self.scope.auth == Some(true) && !self.observed.is_auth_on
+        self.auth == Some(true) && !self.observed.is_auth_on
     }
 
     /// Root and the caller keep their account and their root role, so that the next run can log in.
@@ -71,7 +73,7 @@ impl<'a> AuthPlanner<'a, '_> {
             if existing.is_none() {
                 self.push(self.change(Action::Create, Kind::Role, name, ""), AuthOperation::AddRole);
             }
-            for (range, access) in permissions {
+            for (range, access) in permissions.iter().flatten() {
                 let (action, detail) = match existing.and_then(|existing| existing.get(range)) {
                     Some(old) if old == access => continue,
                     Some(old) => (Action::Update, format!("{old} -> {access} on {range}")),
@@ -141,7 +143,8 @@ impl<'a> AuthPlanner<'a, '_> {
         for (name, existing) in &observed.users {
             let change = self.change(Action::Delete, Kind::User, name, "");
             match users.get(name) {
-                Some(user) => self.revoke_roles(name, &existing.roles, &user.roles),
+                Some(user) if user.has_exact_roles => self.revoke_roles(name, &existing.roles, &user.roles),
+                Some(_) => {}
                 None if name == ROOT => {}
                 None if self.is_protected(name) => self.spare(&change),
                 // An interrupted run left it behind. While authentication is off, a concurrent run may still need it.
@@ -161,7 +164,7 @@ impl<'a> AuthPlanner<'a, '_> {
             if role == ROOT && self.is_protected(name) {
                 self.spare(&change);
             } else {
-                self.delete(change, AuthOperation::RevokeRole(role.clone()));
+                self.push(change, AuthOperation::RevokeRole(role.clone()));
             }
         }
     }
@@ -175,9 +178,10 @@ impl<'a> AuthPlanner<'a, '_> {
                 self.delete(self.change(Action::Delete, Kind::Role, name, ""), AuthOperation::DeleteRole);
                 continue;
             };
+            let Some(permissions) = permissions else { continue };
             for (range, access) in existing.iter().filter(|(range, _)| !permissions.contains_key(range)) {
                 let change = self.change(Action::Delete, Kind::Permission, name, format!("{access} on {range}"));
-                self.delete(change, AuthOperation::RevokePermission(range.clone()));
+                self.push(change, AuthOperation::RevokePermission(range.clone()));
             }
         }
     }
@@ -186,7 +190,7 @@ impl<'a> AuthPlanner<'a, '_> {
         if self.is_enabling() {
             let operation = self.enable()?;
             self.push(self.change(Action::Update, Kind::Auth, "", "off -> on"), operation);
-        } else if self.scope.auth == Some(false) && self.observed.is_auth_on {
+        } else if self.auth == Some(false) && self.observed.is_auth_on {
             self.push(self.change(Action::Update, Kind::Auth, "", "on -> off"), AuthOperation::Disable);
         } else if !self.observed.is_auth_on && self.scope.users.as_ref().is_some_and(|users| !users.is_empty()) {
             self.steps.notes.push(format!(

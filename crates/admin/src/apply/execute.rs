@@ -34,16 +34,21 @@ impl<'a> Executor<'a> {
         let name = &step.change.name;
         let failed = Error::during(format!("cannot apply \"{}\"", step.change));
         match &step.operation {
-            Operation::CreateKeyspace { keyspace, root_password } => {
+            Operation::CreateKeyspace { settings, root_password } => {
                 let client = self.session(&cluster.keyspace, top).await?.client;
                 let password = root_password.map(|Secret(password)| password.as_str());
-                let response = client.keyspace_create(name, keyspace.settings.clone().into(), password).await;
+                let response = client.keyspace_create(name, settings.clone().into(), password).await;
                 wait_until_ready(&client, response.map_err(failed)?.keyspace.unwrap_or_default()).await?;
                 Ok(true)
             }
-            Operation::UpdateKeyspace(keyspace) => {
+            Operation::UpdateKeyspace { scope, settings } => {
                 let client = self.session(&cluster.keyspace, top).await?.client;
-                client.keyspace_update(name, keyspace.settings.clone().into()).await.map_err(failed)?;
+                let mut updated = client.keyspace_update(name, settings.clone().into()).await;
+                if updated.as_ref().is_err_and(ClientError::needs_own_root) {
+                    let client = self.session(name, scope).await?.client;
+                    updated = unthrottled(|| client.keyspace_update(name, settings.clone().into())).await;
+                }
+                updated.map_err(failed)?;
                 Ok(true)
             }
             Operation::DeleteKeyspace { may_hold_data } => {

@@ -23,6 +23,10 @@ pub(super) struct Surroundings {
     pub is_auth_on: bool,
     /// Whether a certificate is how the caller logs in, which shows that `root@KEYSPACE` can too.
     pub uses_certificates: bool,
+    /// Whether this run turns authentication on in the default keyspace.
+    pub is_enabling: bool,
+    /// Whether the caller has root's certificate, and so manages locked keyspaces while the default one is open.
+    pub has_root_certificate: bool,
 }
 
 fn change(action: Action, name: &str, detail: String) -> Change {
@@ -31,12 +35,15 @@ fn change(action: Action, name: &str, detail: String) -> Change {
 
 /// Plans a new keyspace, and returns whether it starts with authentication on.
 pub(super) fn create<'a>(keyspace: &'a Keyspace, cluster: &Surroundings, steps: &mut Steps<'a>) -> Result<bool, Error> {
-    let Keyspace { name, settings, scope } = keyspace;
+    let Keyspace { name, scope, .. } = keyspace;
+    let mut settings = keyspace.settings.clone();
+    settings.open = (cluster.is_auth_on && scope.auth == Some(false)).then_some(true);
+    let must_start_locked = cluster.is_auth_on && !settings.open();
     check_replicas(keyspace, cluster)?;
     check_leader_zone(keyspace, cluster)?;
     // With a password, the keyspace is protected from its first moment.
     let root_password = scope.root_password().filter(|_| cluster.is_auth_on || scope.auth == Some(true));
-    if cluster.is_auth_on && root_password.is_none() && scope.root_certificate.is_none() {
+    if must_start_locked && root_password.is_none() && scope.root_certificate.is_none() {
         // The server generates a password, which a run must not print and has nowhere to store.
         if scope.needs_login(true) || !cluster.uses_certificates {
             return Err(Error::Refused(format!(
@@ -48,10 +55,10 @@ pub(super) fn create<'a>(keyspace: &'a Keyspace, cluster: &Surroundings, steps: 
             .notes
             .push(format!("keyspace {name}: log in with the certificate from `quorate cert client root@{name}`"));
     }
-    let is_auth_on = cluster.is_auth_on || root_password.is_some();
-    let declared = described(settings).into_iter().filter_map(|(key, value)| Some(format!("{key} {}", value?)));
+    let is_auth_on = must_start_locked || root_password.is_some();
+    let declared = described(&settings).into_iter().filter_map(|(key, value)| Some(format!("{key} {}", value?)));
     let detail: Vec<String> = declared.chain(is_auth_on.then(|| "authentication on".to_owned())).collect();
-    steps.push(change(Action::Create, name, detail.join(", ")), Operation::CreateKeyspace { keyspace, root_password });
+    steps.push(change(Action::Create, name, detail.join(", ")), Operation::CreateKeyspace { settings, root_password });
     Ok(is_auth_on)
 }
 
@@ -65,14 +72,22 @@ pub(super) fn update<'a>(
     if keyspace.settings.replicas > current.replicas {
         check_replicas(keyspace, cluster)?;
     }
+    // Only a run that leaves the keyspace open beside a locked default one declares that. So a file that was applied by
+    // version 0.4.0, which lacks the setting, needs no change during an upgrade.
+    let mut settings = keyspace.settings.clone();
+    let creates_mixed_state = cluster.is_auth_on && (cluster.is_enabling || status.is_locked());
+    settings.open = (creates_mixed_state && keyspace.scope.auth == Some(false)).then_some(true);
     let mut differences = Vec::new();
-    for ((key, new), (_, old)) in described(&keyspace.settings).into_iter().zip(described(&current)) {
+    for ((key, new), (_, old)) in described(&settings).into_iter().zip(described(&current)) {
         differences
             .extend(old.zip(new).filter(|(old, new)| old != new).map(|(old, new)| format!("{key} {old} -> {new}")));
     }
     if !differences.is_empty() {
         check_leader_zone(keyspace, cluster)?;
-        steps.push(change(Action::Update, &keyspace.name, differences.join(", ")), Operation::UpdateKeyspace(keyspace));
+        steps.push(
+            change(Action::Update, &keyspace.name, differences.join(", ")),
+            Operation::UpdateKeyspace { scope: &keyspace.scope, settings },
+        );
     }
     Ok(())
 }
@@ -85,6 +100,7 @@ pub(super) fn delete(
     declared: &[Keyspace],
     existing: &[KeyspaceStatus],
     prune: &Prune,
+    cluster: &Surroundings,
     steps: &mut Steps<'_>,
 ) -> Result<(), Error> {
     let mut refusals = Vec::new();
@@ -99,6 +115,11 @@ pub(super) fn delete(
         } else if status.settings.as_ref().is_some_and(KeyspaceSettings::protect) {
             refusals.push(format!(
                 "keyspace {name} is not declared, but is protected; declare it, or first apply it with `protect: false`"
+            ));
+        } else if status.is_locked() && !cluster.is_auth_on && !cluster.has_root_certificate {
+            refusals.push(format!(
+                "keyspace {name} is not declared, but has authentication on while the default keyspace does not; \
+                 declare it, or delete it as its own root with `quorate keyspace delete {name} --user root`"
             ));
         } else if may_hold_data || is_unused(status) {
             steps.push(
@@ -137,7 +158,7 @@ fn check_replicas(keyspace: &Keyspace, cluster: &Surroundings) -> Result<(), Err
 }
 
 /// The key and value of each setting. Two values have the same text exactly if they mean the same.
-fn described(settings: &KeyspaceSettings) -> [(&'static str, Option<String>); 10] {
+fn described(settings: &KeyspaceSettings) -> [(&'static str, Option<String>); 11] {
     let KeyspaceSettings {
         replicas,
         zones,
@@ -173,6 +194,7 @@ fn described(settings: &KeyspaceSettings) -> [(&'static str, Option<String>); 10
         ("backup-url", backup_url.as_ref().map(|url| if url.is_empty() { "none".to_owned() } else { shown(url) })),
         ("client-ca", client_ca.as_deref().map(describe_ca)),
         ("protect", settings.protect.map(|protect| protect.to_string())),
+        ("open", settings.open.map(|open| open.to_string())),
     ]
 }
 

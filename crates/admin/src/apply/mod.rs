@@ -34,6 +34,7 @@ mod desired;
 mod error;
 mod execute;
 mod keyspace_plan;
+mod lock_order;
 mod observe;
 mod planner;
 mod prune;

@@ -14,9 +14,10 @@ use super::auth_plan::{AuthPlanner, Caller};
 use super::desired::{Keyspace, Scope};
 use super::execute::Executor;
 use super::keyspace_plan::{self, Surroundings};
+use super::lock_order;
 use super::observe::{self, Observed};
 use super::step::Steps;
-use super::{Change, Cluster, DEFAULT_KEYSPACE, Desired, Error, Prune};
+use super::{Change, Cluster, DEFAULT_KEYSPACE, Desired, Error, Prune, ROOT};
 
 /// How often a run plans again before it reports the conflict.
 const ROUNDS_MAX: u32 = 10;
@@ -136,8 +137,14 @@ impl<'a> Planner<'a> {
         let keyspace = &self.cluster.keyspace;
         let top = &self.desired.top;
         let mut steps = Steps::default();
-        let was_auth_on = self.compare_scope(keyspace, top, &mut steps).await?;
-        let Some(declared) = &self.desired.keyspaces else { return Ok(steps) };
+        let was_auth_on = self.compare_scope(keyspace, top, top.auth, &mut steps).await?;
+        let is_enabling = lock_order::enabling_step(&steps).is_some();
+        let Some(declared) = &self.desired.keyspaces else {
+            if is_enabling {
+                self.check_unmanaged_keyspaces(&mut steps).await?;
+            }
+            return Ok(steps);
+        };
 
         let session = self.cluster.log_in(keyspace, top).await?;
         let existing = observe::keyspaces(&session.client).await?;
@@ -148,47 +155,71 @@ impl<'a> Planner<'a> {
             members: members.map_err(Error::during("cannot list the members"))?.members.len(),
             is_auth_on: top.auth.unwrap_or(was_auth_on),
             uses_certificates: if was_auth_on { session.user.is_none() } else { top.root_password().is_none() },
+            is_enabling,
+            has_root_certificate: self.cluster.certificate_user(keyspace, top)?.as_deref() == Some(ROOT),
         };
         for keyspace in declared {
             match existing.iter().find(|status| status.name == keyspace.name) {
                 Some(status) => {
                     keyspace_plan::update(keyspace, status, &surroundings, &mut steps)?;
-                    self.compare_named(&session.client, keyspace, status.clone(), &mut steps).await?;
+                    let scope = &keyspace.scope;
+                    let is_obstacle = is_enabling && lock_order::is_obstacle(status);
+                    let auth = if is_obstacle { lock_order::auth_of_obstacle(scope) } else { scope.auth };
+                    self.compare_named(&session.client, keyspace, auth, status.clone(), &mut steps).await?;
                 }
                 None => {
                     let is_auth_on = keyspace_plan::create(keyspace, &surroundings, &mut steps)?;
-                    self.plan_scope(&keyspace.name, &keyspace.scope, &Observed::new_keyspace(is_auth_on), &mut steps)?;
+                    let Keyspace { name, scope, .. } = keyspace;
+                    self.plan_scope(name, scope, scope.auth, &Observed::new_keyspace(is_auth_on), &mut steps)?;
                 }
             }
         }
-        keyspace_plan::delete(declared, &existing, &self.prune, &mut steps)?;
+        keyspace_plan::delete(declared, &existing, &self.prune, &surroundings, &mut steps)?;
+        lock_order::clear_obstacles_first(&existing, &mut steps)?;
         Ok(steps)
+    }
+
+    /// A state without `keyspaces` cannot lock them, so it is refused before its first change if one is open.
+    async fn check_unmanaged_keyspaces(&self, steps: &mut Steps<'a>) -> Result<(), Error> {
+        let session = self.cluster.log_in(&self.cluster.keyspace, &self.desired.top).await?;
+        match observe::keyspaces(&session.client).await {
+            // etcd has no keyspaces.
+            Err(Error::Request { source, .. }) if source.is_unimplemented() => Ok(()),
+            existing => lock_order::clear_obstacles_first(&existing?, steps),
+        }
     }
 
     async fn compare_named(
         &self,
         default: &Client,
         keyspace: &'a Keyspace,
+        auth: Option<bool>,
         status: quorate_client::KeyspaceStatus,
         steps: &mut Steps<'a>,
     ) -> Result<(), Error> {
-        let Scope { auth, users, roles, .. } = &keyspace.scope;
+        let Scope { users, roles, .. } = &keyspace.scope;
         // Settings alone can be changed even while the keyspace is unavailable.
         if auth.is_some() || users.is_some() || roles.is_some() {
             observe::wait_until_ready(default, status).await?;
-            self.compare_scope(&keyspace.name, &keyspace.scope, steps).await?;
+            self.compare_scope(&keyspace.name, &keyspace.scope, auth, steps).await?;
         }
         Ok(())
     }
 
     /// Plans the inside of an existing keyspace, and returns whether it has authentication on now.
-    async fn compare_scope(&self, keyspace: &str, scope: &'a Scope, steps: &mut Steps<'a>) -> Result<bool, Error> {
+    async fn compare_scope(
+        &self,
+        keyspace: &str,
+        scope: &'a Scope,
+        auth: Option<bool>,
+        steps: &mut Steps<'a>,
+    ) -> Result<bool, Error> {
         let is_auth_on = self.cluster.is_auth_on(keyspace, scope).await?;
         if scope.needs_login(is_auth_on) {
             let session = self.cluster.log_in(keyspace, scope).await?;
             let observed = Observed::read(&session.client, scope, is_auth_on, self.prune.auth).await;
             let observed = observed.map_err(Error::during(format!("cannot read the users of keyspace {keyspace}")))?;
-            self.plan_scope(keyspace, scope, &observed, steps)?;
+            self.plan_scope(keyspace, scope, auth, &observed, steps)?;
         }
         Ok(is_auth_on)
     }
@@ -197,6 +228,7 @@ impl<'a> Planner<'a> {
         &self,
         keyspace: &str,
         scope: &'a Scope,
+        auth: Option<bool>,
         observed: &Observed,
         steps: &mut Steps<'a>,
     ) -> Result<(), Error> {
@@ -210,6 +242,6 @@ impl<'a> Planner<'a> {
                  such as root@{keyspace}"
             )));
         }
-        AuthPlanner { keyspace, scope, observed, caller: &caller, prune: self.prune.auth, steps }.plan()
+        AuthPlanner { keyspace, scope, auth, observed, caller: &caller, prune: self.prune.auth, steps }.plan()
     }
 }

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-/// What to delete of the things that the desired state does not list. A list that the state leaves out altogether is
-/// not managed, and is never pruned.
+/// What to delete of the things that the desired state does not declare. A list that the state leaves out altogether is
+/// not managed, and is never pruned. The roles that a user lists and the permissions that a role lists are always exact.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Prune {
@@ -13,12 +13,12 @@ pub struct Prune {
 }
 
 impl Prune {
-    /// Deletes nothing.
+    /// Deletes no keyspace, user, role or password.
     pub fn nothing() -> Self {
         Self::default()
     }
 
-    /// Deletes users, roles, grants and permissions, but no keyspace. For a caller that declares one keyspace of many.
+    /// Deletes users, roles and passwords, but no keyspace. For a caller that declares one keyspace of many.
     pub fn users_and_roles() -> Self {
         Self { auth: true, ..Self::default() }
     }

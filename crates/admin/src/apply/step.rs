@@ -2,8 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use quorate_client::KeyspaceSettings;
+
 use super::change::Change;
-use super::desired::{Access, KeyRange, Keyspace, Scope, Secret};
+use super::desired::{Access, KeyRange, Scope, Secret};
 
 /// An operation, with the line that describes it.
 #[derive(Debug)]
@@ -15,10 +17,13 @@ pub(super) struct Step<'a> {
 #[derive(Debug)]
 pub(super) enum Operation<'a> {
     CreateKeyspace {
-        keyspace: &'a Keyspace,
+        settings: KeyspaceSettings,
         root_password: Option<&'a Secret>,
     },
-    UpdateKeyspace(&'a Keyspace),
+    UpdateKeyspace {
+        scope: &'a Scope,
+        settings: KeyspaceSettings,
+    },
     DeleteKeyspace {
         may_hold_data: bool,
     },

@@ -33,7 +33,7 @@ pub struct ApplyArgs {
     #[arg(long)]
     check: bool,
 
-    /// Delete the keyspaces, users, roles and permissions that the file's lists leave out
+    /// Delete the keyspaces, users, roles and passwords that the file does not declare
     #[arg(long)]
     prune: bool,
 

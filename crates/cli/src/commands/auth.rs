@@ -17,8 +17,9 @@ const ROLE_ALREADY_EXISTS: &str = "etcdserver: role name already exists";
 pub enum AuthCommand {
     /// Enable authentication
     #[command(
-        after_help = "The root user must exist. It is granted the root role if it does not have it.\n\nExample:\n  \
-                      quorate user add root\n  quorate auth enable"
+        after_help = "The root user must exist. It is granted the root role if it does not have it. In the default \
+                      keyspace, this fails while a named one has authentication off and is not declared \
+                      --open.\n\nExample:\n  quorate user add root\n  quorate auth enable"
     )]
     Enable,
     /// Disable authentication

@@ -85,7 +85,7 @@ impl Default for Thresholds {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Finding {
-    /// [`Severity::Ok`] marks a note about something that could not be checked.
+    /// [`Severity::Ok`] marks a note, such as about something that could not be checked.
     pub severity: Severity,
     /// What it is about.
     pub check: Check,

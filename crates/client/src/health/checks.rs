@@ -58,6 +58,8 @@ checks! {
     Encryption = "encryption",
     /// A member receives more writes than it can finish, and rejects some.
     Overload = "overload",
+    /// Authentication is on in only some keyspaces.
+    Auth = "auth",
 }
 
 impl fmt::Display for Check {
@@ -76,6 +78,7 @@ impl Evaluator<'_> {
         self.encryption();
         self.backup();
         self.keyspaces();
+        self.mixed_auth();
         self.trash();
         self.split_brains();
     }

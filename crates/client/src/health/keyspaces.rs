@@ -70,6 +70,25 @@ impl Evaluator<'_> {
         self.flag_keyspaces(Severity::Ok, Check::Keyspace, &affected, &format!("fewer than {usual} replicas"), remedy);
     }
 
+    /// These are notes, because a rolling upgrade waits for a healthy cluster, and must not stop at an earlier choice.
+    pub(super) fn mixed_auth(&mut self) {
+        let Ok(keyspaces) = &self.observation.keyspaces else { return };
+        let Some(default) = keyspaces.iter().find(|keyspace| keyspace.name == "default") else { return };
+        if default.is_locked() {
+            let open: Vec<_> =
+                keyspaces.iter().filter(|keyspace| keyspace.is_open() && !keyspace.is_declared_open()).collect();
+            let problem = "authentication off, although the default keyspace has it on";
+            let remedy = "Any client can read and write there. Run `quorate --keyspace NAME auth enable`, or allow it \
+                          with `quorate keyspace update NAME --open`";
+            self.flag_keyspaces(Severity::Ok, Check::Auth, &open, problem, remedy);
+        } else if default.is_open() {
+            let locked: Vec<_> = keyspaces.iter().filter(|keyspace| keyspace.is_locked()).collect();
+            let problem = "authentication on, but the default keyspace does not";
+            let remedy = "Any client can make itself the administrator of all keyspaces. Run `quorate auth enable`";
+            self.flag_keyspaces(Severity::Ok, Check::Auth, &locked, problem, remedy);
+        }
+    }
+
     /// The members' own reports cover the default keyspace.
     fn quotas(&mut self, keyspaces: &[KeyspaceStatus]) {
         let levels = self.thresholds.disk_percent;

@@ -26,6 +26,8 @@ impl Node {
 
     /// Changes users or roles, or turns authentication on or off.
     ///
+    /// This affects only the handle's keyspace. Like the server's `--enable-auth`, it does not look at the others.
+    ///
     /// # Errors
     /// Rejections of [`quorate_core::apply`]; [`Rejection::NoSpace`] if a user, role, grant or permission would be
     /// added beyond the quota or under NOSPACE. Some errors leave the outcome unknown; see [`Error`].

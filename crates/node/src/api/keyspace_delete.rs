@@ -3,6 +3,7 @@
 use crate::api::Node;
 use crate::env::in_real_time;
 use crate::fleet::KeyspaceError;
+use crate::fleet::admin::deletion::surveyed_deletion;
 use crate::fleet::admin::final_backup::{complete_backups, has_backup};
 use quorate_proto::fleet_v1::request::Kind;
 use quorate_proto::quorate_v1::KeyspaceDeleteRequest;
@@ -56,15 +57,18 @@ impl Node {
             return Ok(fleet.submit(Kind::Delete(request)).await?.deletion.unwrap_or_default());
         };
         fleet.deletions.check_deletable(&record, &request)?;
-        if !request.purge() {
+        let deletion = if request.purge() {
+            Kind::Delete(request)
+        } else {
             let survey = Box::pin(fleet.surveyor.survey(Some(record.id))).await?;
             let reserve_bytes = fleet.cluster().state.store.last_engine_disk().map_or(0, |disk| disk.reserve_bytes());
             fleet.deletions.check_keepable(&record, &survey, reserve_bytes)?;
-        }
+            surveyed_deletion(request, &record, &survey)
+        };
         let has_backup = has_backup(&record, &fleet.config.options);
         let call = |member, request| fleet.call(member, request);
         let complete_until = if has_backup { Box::pin(complete_backups(&record, call)).await } else { None };
-        let mut response = fleet.submit(Kind::Delete(request)).await?.deletion.unwrap_or_default();
+        let mut response = fleet.submit(deletion).await?.deletion.unwrap_or_default();
         response.is_backup_behind = has_backup && complete_until.is_none_or(|until| until <= Instant::now());
         if response.is_backup_behind {
             tracing::warn!(keyspace = record.name, "the backup of a deleted keyspace may lack its last writes");

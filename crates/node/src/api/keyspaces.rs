@@ -59,7 +59,8 @@ impl Node {
 
     /// Creates a keyspace, and waits until it serves requests. If that takes long, its state is still `creating`.
     ///
-    /// With `root_password`, it starts with authentication on. That is required if the default keyspace has it on.
+    /// With `root_password`, it starts with authentication on. That is required if the default keyspace has it on,
+    /// unless the settings declare the keyspace [open](KeyspaceSettings::open()).
     ///
     /// ```
     /// # #[tokio::main]

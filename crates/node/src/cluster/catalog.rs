@@ -307,10 +307,16 @@ impl<'a> CatalogEdit<'a> {
     }
 
     /// Has the members keep their copies of a keyspace that this edit deletes.
-    pub fn add_tombstone(&mut self, record: &KeyspaceRecord, deleted_millis: u64, expires_millis: u64) {
+    pub fn add_tombstone(
+        &mut self,
+        record: &KeyspaceRecord,
+        deleted_millis: u64,
+        expires_millis: u64,
+        is_auth_enabled: Option<bool>,
+    ) {
         let record = Some(KeyspaceRecord { founders: Vec::new(), ..record.clone() });
         let tombstones = &mut self.header.tombstones;
-        tombstones.push(Tombstone { record, deleted_millis, expires_millis, successor_id: 0 });
+        tombstones.push(Tombstone { record, deleted_millis, expires_millis, successor_id: 0, is_auth_enabled });
         while tombstones.iter().map(Message::encoded_len).sum::<usize>() > TOMBSTONE_BYTES_MAX {
             let keyspace = tombstones.remove(0).record.unwrap_or_default().name;
             tracing::warn!(keyspace, "the trash has too many deleted keyspaces; purging the oldest");
@@ -399,7 +405,7 @@ mod tests {
         let mut new = KeyspaceRecord::clone(old);
         let restoring = live.edited(|edit| {
             edit.delete(old.id);
-            edit.add_tombstone(old, 0, 1);
+            edit.add_tombstone(old, 0, 1, None);
             new.id = edit.allocate().unwrap();
             edit.set_successor(old.id, new.id);
             edit.put(&new);
@@ -414,7 +420,7 @@ mod tests {
         let catalog = Catalog::default().edited(|edit| {
             for id in 1..=3 {
                 let name = "a".repeat(TOMBSTONE_BYTES_MAX / 3);
-                edit.add_tombstone(&KeyspaceRecord { id, name, ..KeyspaceRecord::default() }, 0, 1);
+                edit.add_tombstone(&KeyspaceRecord { id, name, ..KeyspaceRecord::default() }, 0, 1, None);
             }
         });
         assert_eq!(catalog.deleted().map(|deleted| deleted.record.id).collect::<Vec<_>>(), [2, 3]);

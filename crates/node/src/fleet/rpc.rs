@@ -64,7 +64,11 @@ impl Fleet {
             Kind::ScaleDown(request) => self.members.scale_down(request.member_ids).await,
             Kind::Create(create) => self.keyspaces.create(create).await,
             Kind::Update(update) => self.keyspaces.update(update).await,
-            Kind::Delete(delete) => self.deletions.delete(&delete, deletion.insert(Default::default())).await,
+            Kind::Delete(delete) => self.deletions.delete(&delete, None, deletion.insert(Default::default())).await,
+            Kind::SurveyedDelete(pb::SurveyedDelete { request, is_auth_enabled }) => {
+                let response = deletion.insert(Default::default());
+                self.deletions.delete(&request.unwrap_or_default(), Some(is_auth_enabled), response).await
+            }
             Kind::Purge(purge) => self.deletions.purge_deleted(&purge.keyspace_ids).await,
             Kind::Drain(drain) => self.members.drain(drain.member_id, !drain.cancel).await,
         };

@@ -1,5 +1,6 @@
 //! Runs a `QuorateCluster`: observes it, asks [`plan`] for one step, and takes that step.
 
+mod lock;
 mod manifests;
 mod nodes;
 mod observe;
@@ -59,7 +60,13 @@ impl Reconcile for ClusterSpec {
         }
         let (connection, view) = survey(pass, &objects, &ca, problems).await.unzip();
         let crowding = objects.single_point_of_failure(pass.resource.spec.members);
-        warn(pass, crowding.into_iter().chain(ca_warning).collect()).await;
+        let lock_obstacle = match &view {
+            Some(view) => lock::named_keyspaces(&pass.resource, &ca, &objects.ready_addresses(), view).await,
+            None => None,
+        };
+        // Only the flag waits, so that the pass can still repair what keeps a keyspace from being locked.
+        pass.resource.spec.auth.enabled &= lock_obstacle.is_none();
+        warn(pass, crowding.into_iter().chain(ca_warning).chain(lock_obstacle.clone()).collect()).await;
         // From here on, a later pass knows that the cluster has formed.
         pass.save_status().await?;
 
@@ -95,7 +102,7 @@ impl Reconcile for ClusterSpec {
         owner.apply::<PodDisruptionBudget>(cluster.name(), &cluster.labels(MEMBER), budget).await?;
         let Some(step) = plan::next_step(&facts) else {
             pass.status.image = Some(pass.resource.spec.image.clone());
-            return Ok(Progress::Done);
+            return Ok(lock_obstacle.map_or(Progress::Done, |obstacle| Progress::working("Waiting", obstacle)));
         };
         let view = facts.view;
         take_step(pass, &objects, connection.as_ref().zip(view.as_ref()), step).await

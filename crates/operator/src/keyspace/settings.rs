@@ -14,7 +14,7 @@ pub fn replicas(keyspace: &Keyspace, cluster: &QuorateCluster) -> u32 {
     keyspace.spec.replicas.unwrap_or(cluster.spec.members.min(3))
 }
 
-/// Every setting but the client CA, which the spec does not have.
+/// Every setting but the client CA and `open`, which the spec does not have.
 pub fn wanted(keyspace: &Keyspace, cluster: &QuorateCluster) -> Result<KeyspaceSettings, Error> {
     let spec = &keyspace.spec;
     pod::check_store(&cluster.spec, spec.backup_url.as_deref().unwrap_or_default())?;
@@ -52,6 +52,7 @@ pub fn check_restored_zones(actual: &KeyspaceSettings, keyspace: &Keyspace) -> R
 pub fn managed(settings: KeyspaceSettings, keyspace: &Keyspace) -> KeyspaceSettings {
     let mut settings = with_defaults(settings);
     settings.client_ca = None;
+    settings.open = None;
     // An outdated manifest must not lift a protection.
     settings.protect = settings.protect.filter(|_| keyspace.spec.protect.is_some());
     settings

@@ -45,6 +45,79 @@ fn the_manuals_file_is_applied_once() {
     assert_eq!(json(&site.ok("apply -f cluster.yaml -w json")), json(example("json")));
 }
 
+#[test]
+fn a_listed_role_or_permission_is_exact_and_an_omitted_list_is_not_managed() {
+    let site = Site::plain(1);
+    let file = |ops: &str, app: &str| {
+        let root = "{name: root, password-file: root.password, roles: []}";
+        let ops = format!("{{name: ops, password-env: APP_PASSWORD{ops}}}");
+        format!("auth: true\nusers: [{root}, {ops}]\nroles: [{{name: app{app}}}]")
+    };
+    site.apply(&file(", roles: [root]", ", permissions: [{access: read, prefix: ''}]"), "");
+    assert_eq!(site.apply(&file("", ""), "--prune"), "No changes.\n");
+    assert!(site.refused(&file(", roles: ", ""), "", 3).contains("the value is missing"));
+    assert!(site.refused(&file("", ", permissions: "), "", 3).contains("the value is missing"));
+    assert!(site.apply(&file(", roles: []", ""), "--user ops:app-secret").contains("because it is the caller's"));
+
+    let narrowed = file(", roles: [app]", ", permissions: [{access: read, prefix: app/}]");
+    site.refused(&narrowed, "--check", 6);
+    expect![[r#"
+        + default: role app: read on prefix app/
+        + default: user ops: role app
+        - default: user ops: role root
+        - default: role app: read on all keys
+        Applied: 2 added, 0 changed, 2 deleted.
+    "#]]
+    .assert_eq(&site.apply(&narrowed, ""));
+    site.ok("--user ops:app-secret get app/k");
+    site.fails("--user ops:app-secret get payroll", 1);
+}
+
+#[test]
+fn open_keyspaces_are_locked_declared_or_pruned_before_the_default_is_locked() {
+    let site = Site::plain(1);
+    site.apply("keyspaces: [{name: locked}, {name: open}, {name: unused}]", "");
+    let top = "auth: true\nusers: [{name: root, password-file: root.password}]";
+    let locked = "{name: locked, users: [{name: root, password-file: team-a.password}]}";
+    let file = format!("{top}\nkeyspaces: [{{name: new, auth: false}}, {locked}, {{name: open, auth: false}}]");
+    assert!(site.refused(top, "", 1).contains("keyspace open would stay open"));
+    assert!(site.refused(&file, "", 1).starts_with("Error: keyspace unused would stay open"));
+    assert_eq!(site.ok("user list"), "");
+    expect![[r#"
+        + default: user root
+        + default: user root: role root
+        + locked: user root
+        + locked: user root: role root
+        ~ locked: authentication: off -> on
+        ~ keyspace open: open false -> true
+        - keyspace unused: keys 0
+        ~ default: authentication: off -> on
+        + keyspace new: open true
+        Applied: 5 added, 3 changed, 1 deleted.
+    "#]]
+    .assert_eq(&site.apply(&file, "--prune"));
+}
+
+#[test]
+fn a_locked_keyspace_beside_an_open_default_is_changed_as_its_own_root() {
+    let site = Site::plain(1);
+    let inside = "auth: true, users: [{name: root, password-file: team-a.password}]";
+    site.apply(&format!("keyspaces: [{{name: a, {inside}}}]"), "");
+    assert!(site.refused("keyspaces: [{name: a, weight: 2}]", "", 2).contains("cannot log in to keyspace a"));
+    assert!(site.apply(&format!("keyspaces: [{{name: a, weight: 2, {inside}}}]"), "").contains("weight 1 -> 2"));
+    assert!(site.refused("keyspaces: []", "--prune", 1).contains("delete it as its own root"));
+}
+
+#[test]
+fn roots_certificate_manages_a_locked_keyspace_beside_an_open_default() {
+    let site = Site::mutual_tls(&["--client-cert-auth"]);
+    site.ok("keyspace create team-a --root-password-file team-a.password");
+    assert!(site.fails("keyspace update team-a --weight 2", 1).contains("log in as its own root"));
+    site.ok("keyspace update team-a --weight 2 --cert certs/root@team-a.crt --key certs/root@team-a.key");
+    let pruned = site.apply("keyspaces: []", "--prune --cert certs/root.crt --key certs/root.key");
+    assert!(pruned.starts_with("- keyspace team-a"), "{pruned}");
+}
+
 const BY_CERTIFICATE: &str = "auth: true\nusers: [{name: root}, {name: admin, roles: [root]}]\n";
 
 #[test]
@@ -58,7 +131,8 @@ fn auth_stays_off_if_the_server_ignores_the_certificates_name() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn the_library_takes_json_and_rechecks_a_keyspace_before_deleting_it() {
     let site = Site::plain(1);
-    let cluster = Cluster::new([site.cluster.endpoint(0)], ConnectOptions::new());
+    site.apply("auth: true\nusers: [{name: root, password-file: root.password}]", "");
+    let cluster = Cluster::new([site.cluster.endpoint(0)], ConnectOptions::new()).user("root", "root-secret");
     let users = json!([{"name": "root", "password": "team-secret"}]);
     let keyspace = json!({"name": "a", "replicas": 1, "quota": 1 << 30, "auth": true, "users": users});
     let desired = Desired::from_json(json!({"keyspaces": [keyspace]})).unwrap();
@@ -234,14 +308,14 @@ roles: [{name: a, permissions: [{access: read, key: k}]}]
 keyspaces: []";
         expect![[r#"
         ~ default: role a: readwrite -> read on key k
-        Note: default: user app: role b: not declared, and kept without --prune
+        - default: user app: role b
+        - default: role a: read on keys from a until m
         Note: default: user old: not declared, and kept without --prune
         Note: default: user ops: not declared, and kept because it is the caller's
-        Note: default: role a: read on keys from a until m: not declared, and kept without --prune
         Note: default: role b: not declared, and kept without --prune
         Note: keyspace unused: not declared, and kept without --prune
         Note: keyspace used: not declared, and kept without --prune
-        Applied: 0 added, 1 changed, 0 deleted.
+        Applied: 0 added, 1 changed, 2 deleted.
     "#]]
         .assert_eq(&site.apply(smaller, "--user ops:root-secret"));
 
@@ -249,17 +323,15 @@ keyspaces: []";
         assert!(site.refused(smaller, "--user ops:root-secret --prune", 1).contains("--delete-data used"));
         expect![[r#"
         - default: user app: password
-        - default: user app: role b
         - default: user old
-        - default: role a: read on keys from a until m
         - default: role b
         - keyspace unused: keys 0
         - keyspace used: keys 1
         Note: default: user ops: not declared, and kept because it is the caller's
-        Applied: 0 added, 0 changed, 7 deleted.
+        Applied: 0 added, 0 changed, 5 deleted.
     "#]]
         .assert_eq(&site.apply(smaller, "--user ops:root-secret --prune --delete-data used"));
-        site.apply("users: [{name: ops}]", "--user ops:root-secret --prune");
+        site.apply("users: [{name: ops, roles: []}]", "--user ops:root-secret --prune");
         assert_eq!(site.ok("--user ops:root-secret user list"), "ops\nroot\n");
     }
 

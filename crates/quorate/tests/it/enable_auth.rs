@@ -21,6 +21,18 @@ mod slow {
     use super::*;
 
     #[test]
+    fn an_open_keyspace_does_not_hold_the_flag_back_and_is_named() {
+        let flags = ["--client-cert-auth", "--join=FIRST", "--cluster-size=1"];
+        let mut site = Site::mutual_tls(&flags);
+        site.ok("keyspace create shop");
+        site.start_with_tls(&[flags.as_slice(), &["--enable-auth"]].concat());
+        site.cluster.process(1).wait_until("the note", || {
+            let output = site.run(&format!("{AS_ROOT} check health"));
+            String::from_utf8_lossy(&output.stdout).contains("keyspace shop has authentication off")
+        });
+    }
+
+    #[test]
     fn a_standby_enables_authentication_before_it_accepts_a_client() {
         let flags = ["--client-cert-auth", "--join=FIRST", "--cluster-size=1"];
         let mut site = Site::mutual_tls(&flags);

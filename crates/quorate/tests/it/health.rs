@@ -43,7 +43,7 @@ mod slow {
     #[test]
     fn a_user_without_a_role_learns_of_problems_but_not_of_names() {
         let site = Site::mutual_tls(&["--client-cert-auth"]);
-        site.ok("keyspace create team-a --quota 1MiB");
+        site.ok("keyspace create team-a --open --quota 1MiB");
         let put = format!("--keyspace team-a put key {}", "x".repeat(100_000));
         site.cluster.process(0).wait_until("a full keyspace", || !site.run(&put).status.success());
         site.cluster.process(0).wait_until("the alarm", || site.ok("keyspace status team-a").contains("alarm NOSPACE"));

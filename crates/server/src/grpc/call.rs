@@ -55,8 +55,10 @@ impl Call {
         let credentials = password.unwrap_or_else(|| Credentials::of(&head.headers, connection.as_deref()));
         let mut ctx = RequestContext::new(Arc::clone(shared), credentials, selected, budget);
         ctx.remote = Remote::of(connection.as_ref());
-        if method.is_for_outages() {
+        if method.is_for_outages() || method.manages_keyspaces() {
             ctx.direct_caller = head.extensions.remove();
+        }
+        if method.is_for_outages() {
             ctx.is_early = head.extensions.get().is_some_and(|NotReady(readiness)| !readiness.is_ready());
         }
         Box::new(Self {

@@ -40,7 +40,7 @@ pub struct RequestContext {
     pub remote: Remote,
     /// See [`Selected::client_urls`].
     pub client_urls: Option<Arc<[String]>>,
-    /// Set for the Recovery service and before the member is ready, unless the call was relayed.
+    /// Set for the calls that manage keyspaces or recover, and before the member is ready, unless the call was relayed.
     pub direct_caller: Option<DirectCaller>,
     /// Whether the call is executed although the member is not ready.
     pub is_early: bool,

@@ -70,7 +70,7 @@ impl Handler for Dispatcher {
         }
         let not_ready = self.readiness.as_ref().filter(|readiness| !readiness.is_ready()).cloned().map(NotReady);
         // Other calls do not need it, and should not pay for it.
-        if (not_ready.is_some() || !is_grpc || request.uri().path().starts_with("/quorate.v1.Recovery/"))
+        if (not_ready.is_some() || !is_grpc || request.uri().path().starts_with("/quorate.v1."))
             && let Some(caller) = DirectCaller::of(&request, &self.peer, self.port)
         {
             request.extensions_mut().insert(caller);

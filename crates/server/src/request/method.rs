@@ -249,6 +249,20 @@ impl Method {
         )
     }
 
+    /// Whether the method can change an existing keyspace as a whole, or what the trash has of it.
+    pub const fn manages_keyspaces(self) -> bool {
+        matches!(
+            self,
+            Self::KeyspaceUpdate
+                | Self::KeyspaceDelete
+                | Self::KeyspaceRestore
+                | Self::KeyspaceRecover
+                | Self::KeyspaceUndelete
+                | Self::TrashRestore
+                | Self::TrashPurge
+        )
+    }
+
     /// Whether this is one of etcd's methods, and its responses begin with their header.
     pub fn begins_with_header(self) -> bool {
         let path = self.path();

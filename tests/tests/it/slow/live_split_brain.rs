@@ -43,9 +43,12 @@ async fn the_command_line_compares_the_answers_of_members_that_cannot_reach_each
     let spec = ClusterSpec { zones: ["a", "b", "b"].map(String::from).into(), ..spec };
     let Some(cluster) = Cluster::start(spec).await else { return };
     let endpoint = cluster.endpoint(0);
-    for command in
-        ["keyspace create team", "keyspace create single --replicas 1 --zones a", "user add root:secret", "auth enable"]
-    {
+    for command in [
+        "keyspace create team --open",
+        "keyspace create single --open --replicas 1 --zones a",
+        "user add root:secret",
+        "auth enable",
+    ] {
         quorate.run(&command.split(' ').chain(["--endpoints", &endpoint]).collect::<Vec<_>>()).unwrap();
     }
     let admin = Administrator { quorate, cluster: &cluster };

@@ -65,6 +65,7 @@ pub(super) struct Keyspace {
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub(super) struct User {
     pub name: Text,
+    #[serde(default, deserialize_with = "not_null")]
     pub roles: Option<Vec<Text>>,
     pub password: Option<Text>,
     #[serde(default, deserialize_with = "not_null")]
@@ -80,6 +81,7 @@ pub(super) struct User {
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub(super) struct Role {
     pub name: Text,
+    #[serde(default, deserialize_with = "not_null")]
     pub permissions: Option<Vec<Permission>>,
 }
 

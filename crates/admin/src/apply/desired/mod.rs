@@ -82,7 +82,8 @@ fn remove_nulls(value: &mut serde_json::Value) {
 pub(super) struct Scope {
     pub auth: Option<bool>,
     pub users: Option<BTreeMap<String, User>>,
-    pub roles: Option<BTreeMap<String, Permissions>>,
+    /// A role without a list of permissions keeps those that it has.
+    pub roles: Option<BTreeMap<String, Option<Permissions>>>,
     /// The certificate and key with which to log in.
     pub root_certificate: Option<(PathBuf, PathBuf)>,
 }
@@ -107,7 +108,10 @@ pub(super) struct User {
     pub password: Option<Secret>,
     /// Used only to log in while the password is being changed.
     pub previous_password: Option<Secret>,
+    /// The roles that it must have.
     pub roles: BTreeSet<String>,
+    /// Whether its roles were listed, so that it must have no others.
+    pub has_exact_roles: bool,
 }
 
 #[derive(Clone, PartialEq, Eq)]

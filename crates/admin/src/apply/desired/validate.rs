@@ -101,7 +101,8 @@ impl Validator<'_> {
         Scope { auth, users, roles, root_certificate: None }
     }
 
-    fn role(&mut self, role: document::Role) -> (String, Permissions) {
+    fn role(&mut self, role: document::Role) -> (String, Option<Permissions>) {
+        let is_listed = role.permissions.is_some();
         let mut permissions = Permissions::new();
         for permission in role.permissions.into_iter().flatten() {
             let at = &permission.access;
@@ -116,13 +117,14 @@ impl Validator<'_> {
                 self.problem(at, format_args!("role {name} has two permissions for {range}; keep one"));
             }
         }
-        (role.name.value, permissions)
+        (role.name.value, is_listed.then_some(permissions))
     }
 
     fn user(&mut self, user: document::User, known_roles: &BTreeSet<&str>) -> (String, User) {
         if user.name.value.starts_with(RESCUE_USER_PREFIX) {
             self.problem(&user.name, format_args!("names that start with {RESCUE_USER_PREFIX} are reserved"));
         }
+        let has_exact_roles = user.roles.is_some();
         let mut roles = BTreeSet::new();
         for role in user.roles.into_iter().flatten() {
             if !known_roles.contains(role.value.as_str()) {
@@ -144,7 +146,7 @@ impl Validator<'_> {
             user.previous_password_file,
             user.previous_password_env,
         );
-        (user.name.value, User { password, previous_password, roles })
+        (user.name.value, User { password, previous_password, roles, has_exact_roles })
     }
 
     fn password(&mut self, key: &str, inline: Option<Text>, file: Option<Text>, env: Option<Text>) -> Option<Secret> {

@@ -8,6 +8,7 @@ use quorate_client::{Client, Code, Error, KeyspaceDeleteRequest, KeyspaceDeleteR
 use serde_json::json;
 
 use super::output::Output;
+use super::own_root;
 use crate::commands::browse::failure;
 use crate::connection_flags::connection_flags;
 use crate::context::Context;
@@ -62,7 +63,8 @@ impl DeleteArgs {
         request.name.clone_from(name);
         request.purge = Some(self.purge);
         request.cluster_id = status.cluster_id;
-        self.print(context, client.keyspace_delete_with(request).await.map_err(failure)?, output)
+        let delete = async |client: &Client| client.keyspace_delete_with(request.clone()).await;
+        self.print(context, own_root::manage(context, &client, name, delete).await?, output)
     }
 
     /// Purges by ID, which spares a keyspace that takes the name during the confirmation.

@@ -1,7 +1,8 @@
-//! The `keyspace` subcommands, except `restore`. They always connect to the default keyspace.
+//! The `keyspace` subcommands, except `restore`. They connect to the default keyspace, whatever is selected.
 
 mod delete;
 mod output;
+mod own_root;
 mod recover;
 mod settings;
 mod undelete;
@@ -11,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use futures::future::LocalBoxFuture;
-use quorate_client::{Error, KeyspaceOptions};
+use quorate_client::{Client, Error, KeyspaceOptions};
 use quorate_proto::etcdserverpb::StatusRequest;
 
 use super::browse::failure;
@@ -33,7 +34,7 @@ pub enum ClientKeyspaceCommand {
     #[command(
         after_help = "Waits until the keyspace serves requests, for up to 20 s more than --command-timeout. If the \
                       default keyspace has authentication enabled, so does the new one, and a generated root password \
-                      is printed once.\n\nExamples:\n  quorate keyspace create team-a\n  quorate keyspace create eu \
+                      is printed once, unless --open is given.\n\nExamples:\n  quorate keyspace create team-a\n  quorate keyspace create eu \
                       --zones eu-1,eu-2,eu-3 --quota 2GiB --retention 1h"
     )]
     Create(CreateArgs),
@@ -120,7 +121,8 @@ impl ClientKeyspaceCommand {
                 if options == KeyspaceOptions::new() {
                     return Err(CliError::usage("no setting is given; see `quorate keyspace update --help`"));
                 }
-                output.updated(&context.client().await?.keyspace_update(&name, options).await.map_err(failure)?)
+                let update = async |client: &Client| client.keyspace_update(&name, options.clone()).await;
+                output.updated(&own_root::manage(&context, &context.client().await?, &name, update).await?)
             }
             Self::Delete(args) => args.run(&context, output).await,
             Self::Undelete(args) => args.run(&context, output).await,

@@ -190,7 +190,7 @@ fn zones(settings: &KeyspaceSettings) -> &[String] {
     settings.zones.as_ref().map_or(&[], |zones| &zones.names)
 }
 
-fn describe_settings(keyspace: &KeyspaceStatus) -> [(&'static str, String); 10] {
+fn describe_settings(keyspace: &KeyspaceStatus) -> [(&'static str, String); 11] {
     let settings = &keyspace.settings.clone().unwrap_or_default();
     let or = |number: u64, text: String, unset: &str| if number == 0 { unset.to_owned() } else { text };
     let replicas = settings.replicas();
@@ -208,6 +208,11 @@ fn describe_settings(keyspace: &KeyspaceStatus) -> [(&'static str, String); 10] 
         (url, 0 | 1) => url.to_owned(),
         (url, _) => format!("{url}, and with the cluster"),
     };
+    let auth = match keyspace.is_auth_enabled {
+        Some(true) => "on",
+        Some(false) => "off",
+        None => "unknown",
+    };
     [
         ("Replicas", or(replicas.into(), replicas.to_string(), "default")),
         ("Zones", if zones(settings).is_empty() { "all".to_owned() } else { zones(settings).join(",") }),
@@ -218,6 +223,7 @@ fn describe_settings(keyspace: &KeyspaceStatus) -> [(&'static str, String); 10] 
         ("Retention", retention),
         ("Backup", backup),
         ("Protected", if settings.protect() { "yes" } else { "no" }.to_owned()),
+        ("Auth", if settings.open() { format!("{auth}, declared open") } else { auth.to_owned() }),
         (
             "Client CA",
             ClientCa::from_pem(settings.client_ca().as_bytes()).map_or("the cluster's".into(), |ca| ca.to_string()),
@@ -243,6 +249,7 @@ pub fn to_json(keyspace: &KeyspaceStatus) -> Value {
         "name": keyspace.name,
         "cluster_id": format!("{:x}", keyspace.cluster_id),
         "state": keyspace.state,
+        "auth_enabled": keyspace.is_auth_enabled,
         "problems": problems(keyspace).collect::<Value>(),
         "split_brain": Some(&keyspace.split_brain).filter(|text| !text.is_empty()),
         "revision": keyspace.revision,
@@ -260,6 +267,7 @@ pub fn to_json(keyspace: &KeyspaceStatus) -> Value {
             "retention_revisions": settings.retention_revisions(),
             "backup_url": settings.backup_url(),
             "protect": settings.protect(),
+            "open": settings.open(),
         },
         "replicas": keyspace.replicas.iter().map(replica).collect::<Value>(),
     });

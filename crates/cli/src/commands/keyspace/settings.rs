@@ -57,6 +57,10 @@ pub struct SettingArgs {
     /// Make every attempt to delete the keyspace fail; --protect=false lifts that
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     protect: Option<bool>,
+
+    /// Allow authentication to be off while the default keyspace has it on; --open=false lifts that
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    open: Option<bool>,
 }
 
 /// The flags of a command that gives a keyspace its name.
@@ -98,6 +102,7 @@ impl SettingArgs {
         settings.retention_revisions = self.retention_revisions;
         settings.backup_url = self.backup_url;
         settings.protect = self.protect;
+        settings.open = self.open;
         let mut options = KeyspaceOptions::from(settings);
         if let Some(retention) = self.retention {
             options = options.retention(retention);

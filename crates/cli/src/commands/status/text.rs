@@ -56,12 +56,19 @@ fn security(status: &Status) -> String {
         (false, false) => "on some URLs",
     };
     let auth = status.is_auth_enabled.map_or("unknown", |is_enabled| if is_enabled { "on" } else { "off" });
+    let open = status.observation.keyspaces.iter().flatten().filter(|keyspace| keyspace.is_open()).count();
+    let exceptions = match open {
+        _ if status.is_auth_enabled != Some(true) => String::new(),
+        0 => String::new(),
+        1 => " except in 1 keyspace".to_owned(),
+        _ => format!(" except in {open} keyspaces"),
+    };
     let expiry = match status.assessment.measurements.certificate_days {
         None => String::new(),
         Some(..0) => ", a certificate has expired".to_owned(),
         Some(days) => format!(", certificates valid for {days}d"),
     };
-    format!("TLS {tls}, authentication {auth}{expiry}")
+    format!("TLS {tls}, authentication {auth}{exceptions}{expiry}")
 }
 
 fn backup(status: &Status) -> String {

@@ -17,7 +17,8 @@ use crate::fleet::survey::{Survey, Surveyor};
 use crate::trash::Trash;
 use parking_lot::Mutex;
 use quorate_core::ClusterId;
-use quorate_proto::fleet_v1::{KeyspaceRecord, Replica};
+use quorate_proto::fleet_v1::request::Kind;
+use quorate_proto::fleet_v1::{KeyspaceRecord, Replica, SurveyedDelete};
 use quorate_proto::quorate_v1::{KeyspaceDeleteRequest, KeyspaceDeleteResponse, KeyspaceSettings};
 use std::sync::Arc;
 use tokio::time::Instant;
@@ -33,7 +34,13 @@ pub(crate) struct Deletions {
 }
 
 impl Deletions {
-    pub async fn delete(&self, request: &KeyspaceDeleteRequest, response: &mut KeyspaceDeleteResponse) -> Edited {
+    /// `is_auth_enabled` is recorded in the tombstone.
+    pub async fn delete(
+        &self,
+        request: &KeyspaceDeleteRequest,
+        is_auth_enabled: Option<bool>,
+        response: &mut KeyspaceDeleteResponse,
+    ) -> Edited {
         let name = request.name.as_str();
         let remembers = self.surveyor.is_newer_than_0_4().await?;
         self.catalog
@@ -62,6 +69,7 @@ impl Deletions {
                         record,
                         now_ms,
                         now_ms.saturating_add(response.kept_seconds.saturating_mul(1000)),
+                        is_auth_enabled,
                     );
                 }
                 tracing::warn!(keyspace = name, kept_seconds = response.kept_seconds, "deleting a keyspace");
@@ -153,4 +161,14 @@ fn purge(edit: &mut CatalogEdit, deleted: Deleted, remembers: bool) {
     }
     tracing::info!(keyspace = deleted.record.name, keyspace_id = deleted.record.id, "purging a deleted keyspace");
     edit.drop_tombstone(deleted.record.id);
+}
+
+/// The request for the leader. It tells whether the keyspace has authentication on, once every member can record that.
+pub(crate) fn surveyed_deletion(request: KeyspaceDeleteRequest, record: &KeyspaceRecord, survey: &Survey) -> Kind {
+    if survey.member_without(|support| support.is_newer_than_0_4).is_some() {
+        return Kind::Delete(request);
+    }
+    // Replicas that are down may return with their copies, which are then better protected needlessly than not at all.
+    let is_auth_enabled = survey.is_auth_enabled(record).unwrap_or(true);
+    Kind::SurveyedDelete(SurveyedDelete { request: Some(request), is_auth_enabled })
 }

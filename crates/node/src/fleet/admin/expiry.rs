@@ -79,7 +79,8 @@ mod tests {
             ("a restart after the expiry", 0, |hour| 1050 + hour, 1),
         ];
         let record = KeyspaceRecord { id: 1, ..KeyspaceRecord::default() };
-        let catalog = Catalog::default().edited(|edit| edit.add_tombstone(&record, 1000 * HOUR_MS, 1024 * HOUR_MS));
+        let catalog =
+            Catalog::default().edited(|edit| edit.add_tombstone(&record, 1000 * HOUR_MS, 1024 * HOUR_MS, None));
         for (case, uptime, clock, expected) in cases {
             let started = Instant::now();
             let mut expiry = Expiry::new(started);

@@ -30,11 +30,18 @@ impl KeyspaceAdmin {
     pub async fn check_members_allow(&self, settings: &KeyspaceSettings) -> Result<(), KeyspaceError> {
         let zone = settings.leader_zone();
         let has_client_ca = !settings.client_ca().is_empty();
-        if settings.weight() <= 1 && zone.is_empty() && !has_client_ca && !settings.protect() {
+        if settings.weight() <= 1 && zone.is_empty() && !has_client_ca && !settings.protect() && !settings.open() {
             return Ok(());
         }
         settings::check(settings)?;
         let survey = self.surveyor.survey_members().await?;
+        if settings.open()
+            && let Some(name) = survey.member_without(|support| support.is_newer_than_0_4)
+        {
+            return invalid(format!(
+                "member {name} runs a version that cannot declare a keyspace open; upgrade it first"
+            ));
+        }
         if settings.protect()
             && let Some(name) = survey.member_without(|support| support.knows_undelete)
         {
@@ -70,9 +77,12 @@ impl KeyspaceAdmin {
                     check_name_is_new(&record.name, edit.base, &survey)?;
                 }
                 let has_auth = !record.root_password_hash.is_empty() || staged.is_some_and(|staged| staged.has_auth);
-                if !has_auth && undeletes.is_none() && self.cluster.state.store.auth().enabled() {
+                let may_be_open = record.settings.as_ref().is_some_and(KeyspaceSettings::open);
+                // An undelete has been checked against its tombstone.
+                if !has_auth && !may_be_open && undeletes.is_none() && self.cluster.state.store.auth().enabled() {
                     return invalid(
-                        "a keyspace needs a root password while the default keyspace has authentication on",
+                        "a keyspace needs a root password while the default keyspace has authentication on, unless it \
+                         is declared open with --open",
                     );
                 }
                 record.id = edit.allocate()?;

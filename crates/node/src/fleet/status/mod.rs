@@ -191,6 +191,7 @@ fn describe(record: &KeyspaceRecord, id: ClusterId, survey: &Survey, problems: V
         status.disk_bytes = report.disk_bytes;
         status.backups.clone_from(&report.backups);
     }
+    status.is_auth_enabled = survey.is_auth_enabled(record);
     status.name.clone_from(&record.name);
     status.cluster_id = id.get();
     status.settings.clone_from(&record.settings);

@@ -9,6 +9,8 @@ pub(crate) fn redact(status: KeyspaceStatus) -> KeyspaceStatus {
     const HIDDEN: &str = "a user with the root role can see the cause";
     let mut redacted = KeyspaceStatus::default();
     redacted.is_redacted = true;
+    redacted.is_auth_enabled = status.is_auth_enabled;
+    redacted.settings.get_or_insert_default().open = status.settings.as_ref().and_then(|settings| settings.open);
     redacted.name = status.name;
     redacted.state = status.state;
     redacted.problems = status.problems;

@@ -118,6 +118,19 @@ impl Survey {
             && !self.members[&replica.member_id].has_slow_disk
     }
 
+    /// Whether the keyspace has authentication on, or will once it is set up. `None` if no replica tells.
+    ///
+    /// A member acknowledges a change only after applying it, so the most advanced replica knows the latest one.
+    pub fn is_auth_enabled(&self, record: &KeyspaceRecord) -> Option<bool> {
+        let has_root_password = !record.root_password_hash.is_empty();
+        if !record.is_ready && (has_root_password || record.restore.is_none()) {
+            return Some(has_root_password);
+        }
+        let with_data = record.replicas.iter().filter(|replica| !replica.is_joining);
+        let switches = with_data.filter_map(|replica| self.report(replica)?.auth).filter(|auth| auth.applied_index > 0);
+        switches.max_by_key(|auth| auth.applied_index).map(|auth| auth.is_enabled)
+    }
+
     pub fn has_backlog(&self, replica: &Replica) -> bool {
         self.report(replica).is_some_and(|report| report.has_backlog)
     }

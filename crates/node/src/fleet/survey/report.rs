@@ -16,7 +16,7 @@ use crate::released::peer::PeerSupport;
 use crate::replica::Replica;
 use parking_lot::Mutex;
 use quorate_proto::fleet_v1::{
-    ClusterState, GroupMember, Leadership, LogPosition, MemberReport, ReplicaReport, ReplicaState, Row,
+    AuthSwitch, ClusterState, GroupMember, Leadership, LogPosition, MemberReport, ReplicaReport, ReplicaState, Row,
 };
 use quorate_wal::GroupLog;
 use std::sync::Arc;
@@ -138,6 +138,7 @@ fn report(replica: &Replica, catalog: &Catalog, config: &Config) -> Result<Repli
         quota_bytes: group.space.quota_bytes().unwrap_or(0),
         disk_bytes: store.last_engine_usage().file_bytes,
         load: group.state.share.load(),
+        auth: Some(AuthSwitch { applied_index: group.state.applied().index, is_enabled: store.auth().enabled() }),
         alarms: alarms::own(group),
         alarms_of_others: if role.is_leader { alarms::of_others(group) } else { Vec::new() },
         backups: if role.is_leader { group.archive_hold.reports() } else { Vec::new() },

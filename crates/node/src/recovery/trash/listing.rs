@@ -92,6 +92,7 @@ impl Listing {
         keyspace.settings.clone_from(&record.settings);
         keyspace.deleted_millis = tombstone.deleted_millis;
         keyspace.expires_millis = tombstone.expires_millis;
+        keyspace.is_auth_enabled = tombstone.is_auth_enabled;
         keyspace.copies = copies.iter().map(|(_, entry)| TrashEntry::clone(entry)).collect();
         if !votes(record, has_copy).has_quorum() {
             keyspace.obstacle = format!(

@@ -122,6 +122,13 @@ impl TrashCommands {
         let may_reuse_name = had_name || given.reuse_name();
         let mut settings = settings::merge(&old_settings, given)?;
         settings.reuse_name = Some(may_reuse_name);
+        let was_open = deleted.tombstone.is_auth_enabled == Some(false);
+        if was_open && !settings.open() && self.fleet.cluster().state.store.auth().enabled() {
+            return settings::invalid(format!(
+                "keyspace {name:?} has authentication off, although the default keyspace has it on; add --open to bring \
+                 it back so, and then turn it on there"
+            ));
+        }
 
         let (listing, source) = self.wait_for_copies(deleted).await?;
         let refusal = |advice| {

@@ -20,6 +20,7 @@ async fn change(ctx: &RequestContext, command: AuthCommand) -> Result<Option<pb:
 }
 
 pub async fn auth_enable(ctx: &RequestContext, _: pb::AuthEnableRequest) -> Rpc<pb::AuthEnableResponse> {
+    ctx.check_none_left_open().await?;
     Ok(pb::AuthEnableResponse { header: change(ctx, AuthCommand::Enable).await? })
 }
 

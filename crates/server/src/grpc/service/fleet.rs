@@ -1,6 +1,7 @@
 //! The `quorate.v1.Fleet` service.
 
 use super::Rpc;
+use super::keyspace_guard::Change;
 use crate::grpc::context::RequestContext;
 use crate::request::status::keyspace_status;
 use quorate_core::MemberId;
@@ -10,7 +11,9 @@ pub async fn keyspace_recover(
     ctx: &RequestContext,
     request: pb::KeyspaceRecoverRequest,
 ) -> Rpc<pb::KeyspaceRecoverResponse> {
-    ctx.node.recover_keyspace(request).await.map_err(keyspace_status)
+    let manager =
+        if request.dry_run { ctx.node.clone() } else { ctx.manager_of(&request.name, Change::Recover).await? };
+    manager.recover_keyspace(request).await.map_err(keyspace_status)
 }
 
 pub async fn scale_down(ctx: &RequestContext, request: pb::ScaleDownRequest) -> Rpc<pb::ScaleDownResponse> {

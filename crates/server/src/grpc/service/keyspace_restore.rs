@@ -1,5 +1,6 @@
 //! The KeyspaceRestore stream. The first response accepts the restore, and the second reports its result.
 
+use super::keyspace_guard::Change;
 use crate::grpc::decode;
 use crate::grpc::session::Session;
 use crate::grpc::stream::{Outbox, ResponseStream, body};
@@ -54,10 +55,13 @@ impl Restore {
         restore.settings = ctx.checked(start.settings)?;
         restore.revision_bump = start.revision_bump;
         restore.skip_hash_check = start.skip_hash_check;
-        let (hash, generated_password) = ctx.root_password(start.root_password).await?;
+        let (hash, generated_password) = ctx.root_password(start.root_password, &restore.settings).await?;
         restore.root_password = hash;
         let upload = if start.is_migration {
             let replaced = Replaced { cluster_id: start.replaces_cluster_id, revision: start.replaces_revision };
+            if replaced.cluster_id != 0 {
+                ctx.manager_of(&start.name, Change::Replace).await?;
+            }
             ctx.node.begin_migration(&start.name, restore, Some(replaced).filter(|it| it.cluster_id != 0)).await
         } else {
             ctx.node.begin_keyspace_restore(&start.name, restore).await

@@ -1,11 +1,12 @@
 //! The `quorate.v1.Keyspaces` service.
 
 use super::Rpc;
+use super::keyspace_guard::{Change, Trashed};
 use crate::grpc::context::RequestContext;
 use crate::request::status::{keyspace_status, rejected};
 use quorate_core::auth::PasswordHash;
 use quorate_core::{MemberId, Rejection};
-use quorate_node::DEFAULT_KEYSPACE;
+use quorate_node::{DEFAULT_KEYSPACE, KeyspaceError};
 use quorate_proto::quorate_v1 as pb;
 use rand::distr::{Alphanumeric, SampleString};
 use tonic::Status;
@@ -20,7 +21,7 @@ pub async fn keyspace_create(
     let pb::KeyspaceCreateRequest { name, settings, root_password, .. } = request;
     let settings = ctx.checked(settings)?;
     let mut response = pb::KeyspaceCreateResponse::default();
-    let (hash, generated) = ctx.root_password(root_password).await?;
+    let (hash, generated) = ctx.root_password(root_password, &settings).await?;
     response.root_password = generated;
     response.keyspace = Some(ctx.node.create_keyspace(&name, settings, hash).await.map_err(keyspace_status)?);
     Ok(response)
@@ -30,7 +31,16 @@ pub async fn keyspace_update(
     ctx: &RequestContext,
     request: pb::KeyspaceUpdateRequest,
 ) -> Rpc<pb::KeyspaceUpdateResponse> {
-    let updated = ctx.node.update_keyspace(&request.name, ctx.checked(request.settings)?).await;
+    let settings = request.settings.unwrap_or_default();
+    let mut only_quota = pb::KeyspaceSettings::default();
+    only_quota.quota_bytes = settings.quota_bytes;
+    // A restore sets the quota last, and its caller need not know the passwords in the backup.
+    let manager = if settings == only_quota && ctx.node.keyspace_name() == DEFAULT_KEYSPACE {
+        ctx.node.clone()
+    } else {
+        ctx.manager_of(&request.name, Change::Manage).await?
+    };
+    let updated = manager.update_keyspace(&request.name, ctx.validated(settings)?).await;
     let mut response = pb::KeyspaceUpdateResponse::default();
     response.keyspace = Some(updated.map_err(keyspace_status)?);
     Ok(response)
@@ -40,7 +50,12 @@ pub async fn keyspace_delete(
     ctx: &RequestContext,
     request: pb::KeyspaceDeleteRequest,
 ) -> Rpc<pb::KeyspaceDeleteResponse> {
-    ctx.node.delete_keyspace_with(request).await.map_err(keyspace_status)
+    let manager = ctx.manager_of(&request.name, Change::Manage).await?;
+    // Without a running keyspace of that name, a purge erases the deleted ones.
+    if request.purge() && matches!(manager.in_keyspace(&request.name), Err(KeyspaceError::NotFound(_))) {
+        ctx.check_trashed(Trashed::Named(&request.name)).await?;
+    }
+    manager.delete_keyspace_with(request).await.map_err(keyspace_status)
 }
 
 pub async fn keyspace_list(ctx: &RequestContext, request: pb::KeyspaceListRequest) -> Rpc<pb::KeyspaceListResponse> {
@@ -60,11 +75,15 @@ pub async fn member_drain(ctx: &RequestContext, request: pb::MemberDrainRequest)
 
 impl RequestContext {
     /// Hashes the root password of a new keyspace. If there is none and one is needed, generates and returns it.
-    pub(super) async fn root_password(&self, given: String) -> Result<(Option<PasswordHash>, String), Status> {
+    pub(super) async fn root_password(
+        &self,
+        given: String,
+        settings: &pb::KeyspaceSettings,
+    ) -> Result<(Option<PasswordHash>, String), Status> {
         if !given.is_empty() {
             return Ok((Some(self.budget.passwords.hash(given).await?), String::new()));
         }
-        if !self.system.auth().enabled() {
+        if settings.open() || !self.system.auth().enabled() {
             return Ok((None, String::new()));
         }
         let generated = Alphanumeric.sample_string(&mut rand::rng(), PASSWORD_CHARS);
@@ -76,7 +95,10 @@ impl RequestContext {
         if self.node.keyspace_name() != DEFAULT_KEYSPACE {
             return Err(rejected(Rejection::PermissionDenied));
         }
-        let settings = settings.unwrap_or_default();
+        self.validated(settings.unwrap_or_default())
+    }
+
+    fn validated(&self, settings: pb::KeyspaceSettings) -> Result<pb::KeyspaceSettings, Status> {
         if !settings.backup_url().is_empty() {
             check_backup_url(settings.backup_url())
                 .map_err(|why| Status::invalid_argument(format!("quorate: invalid backup URL: {why}")))?;

@@ -11,6 +11,7 @@ mod extension;
 mod fleet;
 mod health;
 mod keep_alive;
+mod keyspace_guard;
 mod keyspace_restore;
 mod keyspaces;
 mod kv;

@@ -1,6 +1,7 @@
 //! The `quorate.v1.Recovery` service.
 
 use super::Rpc;
+use super::keyspace_guard::Trashed;
 use crate::auth::DirectCaller;
 use crate::grpc::context::RequestContext;
 use crate::request::status::keyspace_status;
@@ -23,6 +24,7 @@ pub async fn trash_restore(ctx: &RequestContext, request: pb::TrashRestoreReques
     let pb::TrashRestoreRequest { id, name, settings, root_password, .. } = request;
     let mut restore = KeyspaceRestore::default();
     restore.settings = ctx.checked(settings)?;
+    ctx.check_trashed(Trashed::Ids(std::slice::from_ref(&id))).await?;
     if !root_password.is_empty() {
         restore.root_password = Some(ctx.budget.passwords.hash(root_password).await?);
     }
@@ -36,6 +38,7 @@ pub async fn trash_purge(ctx: &RequestContext, request: pb::TrashPurgeRequest) -
     if ctx.is_early || !ctx.system.has_leader() {
         check_administrator(ctx)?;
     }
+    ctx.check_trashed(Trashed::Ids(&request.ids)).await?;
     ctx.node.purge_trash(&request.ids).await.map_err(keyspace_status)
 }
 
@@ -44,6 +47,8 @@ pub async fn keyspace_undelete(
     mut request: pb::KeyspaceUndeleteRequest,
 ) -> Rpc<pb::KeyspaceUndeleteResponse> {
     request.settings = Some(ctx.checked(request.settings)?);
+    let ids = std::slice::from_ref(&request.id);
+    ctx.check_trashed(if request.id.is_empty() { Trashed::Named(&request.name) } else { Trashed::Ids(ids) }).await?;
     ctx.node.undelete_keyspace_with(request).await.map_err(keyspace_status)
 }
 

@@ -180,8 +180,12 @@ fn try_describe(method: Method, message: Bytes, line: &mut Line) -> Result<(), p
         Method::KeyspaceUpdate => {
             let request = quorate_v1::KeyspaceUpdateRequest::decode(message)?;
             set(line, "target_keyspace", request.name);
-            if let Some(protect) = request.settings.and_then(|settings| settings.protect) {
+            let settings = request.settings.unwrap_or_default();
+            if let Some(protect) = settings.protect {
                 set(line, "protect", protect);
+            }
+            if let Some(open) = settings.open {
+                set(line, "open", open);
             }
         }
         Method::KeyspaceDelete => {

@@ -60,6 +60,8 @@ impl Layout {
         let mut settings = KeyspaceSettings::default();
         settings.replicas = Some(random.between(self.replicas_min as u64, replicas_max as u64) as u32);
         settings.zones = Some(list);
+        // The default keyspace's workload may turn authentication on.
+        settings.open = Some(true);
         let leader_zone = Some(*random.pick(zones)).filter(|zone| self.machines_in(&[zone]) > 0 && random.chance(300));
         settings.leader_zone = Some(leader_zone.unwrap_or_default().to_owned());
         settings
