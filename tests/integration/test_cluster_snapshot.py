@@ -47,14 +47,14 @@ class Site:
         (self.work / "default.db").unlink(missing_ok=True)
         result = self.script("unpack", file, self.work / "default.db", *options, succeeds=succeeds)
         assert (self.work / "default.db").exists() == succeeds
-        return result.stderr
+        return result.stdout if succeeds else result.stderr
 
     def restore(self, file: Path, *options: str) -> None:
-        self.unpack(file, *options)
+        selection = self.unpack(file, *options).split()
         self.cluster.members[0].stop()
         (self.work / "n1").rename(self.work / "lost")
         peer = "http://127.0.0.11:2380"
-        member = ("--name=n1", f"--initial-cluster=n1={peer}", f"--initial-advertise-peer-urls={peer}")
+        member = ("--name=n1", f"--initial-cluster=n1={peer}", f"--initial-advertise-peer-urls={peer}", *selection)
         run(QUORATE, "snapshot", "restore", self.work / "default.db", f"--data-dir={self.work}/n1", *member, self.key)
         self.cluster.start(0)
         self.script("restore", file, f"--scratch={self.work}", "--members=1", *options)

@@ -2,7 +2,6 @@
 
 import json
 import shlex
-import time
 from contextlib import closing
 from pathlib import Path
 
@@ -79,7 +78,7 @@ def test_install_renew_and_restore(work, network, protection):
             host.run("rm", "-r", "/var/lib/quorate", "/etc/quorate", "/etc/quorate.yaml", "/etc/quorate.env")
         shell(copy)
         [restore] = examples("operations/RESTORE.md", "Restore a cluster that init created", "bash")
-        restore = f"NOW={int(time.time())}\n" + restore.replace("s3://backups/main", protection.url)
+        restore = restore.replace("s3://backups/main", protection.url)
         for host in hosts:
             host.run("sh", "-ec", f"cd; HOST={host.name}\n{restore}")
         assert "holds data" in shell("ssh db1 quorate-member/install.sh", check=False)

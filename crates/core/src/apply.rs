@@ -101,6 +101,8 @@ fn compact<V: View>(view: &V, revision: Revision) -> Result<(Reply, Delta), Reje
     if revision > view.revision() {
         return Err(Rejection::FutureRevision);
     }
+    // The compacted revision must be readable.
+    let revision = view.jump_over(revision).unwrap_or(revision);
     Ok((Reply::Compact, Delta { compacted: Some(revision), ..Delta::default() }))
 }
 

@@ -144,6 +144,10 @@ impl<V: View> View for Overlay<'_, V> {
         self.view.compacted()
     }
 
+    fn jump_over(&self, revision: Revision) -> Option<Revision> {
+        self.view.jump_over(revision)
+    }
+
     fn key(&self, key: &[u8], at: Revision) -> Option<KeyMeta> {
         if self.sees_pending(at)
             && let Some(&index) = self.latest.get(key)

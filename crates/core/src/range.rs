@@ -33,7 +33,7 @@ pub fn resolve_revision<V: View>(view: &V, wanted: Revision) -> Result<Revision,
         Err(Rejection::FutureRevision)
     } else if wanted <= Revision::ZERO {
         Ok(view.revision())
-    } else if wanted < view.compacted() {
+    } else if wanted < view.compacted() || view.jump_over(wanted).is_some() {
         Err(Rejection::Compacted)
     } else {
         Ok(wanted)

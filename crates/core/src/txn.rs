@@ -186,7 +186,7 @@ fn check_revision<V: View>(view: &V, request: &RangeRequest) -> Result<(), Rejec
         Ok(())
     } else if request.revision > view.revision() {
         Err(Rejection::FutureRevision)
-    } else if request.revision < view.compacted() || request.revision < Revision::ZERO {
+    } else if request.revision < view.compacted().max(Revision::ZERO) || view.jump_over(request.revision).is_some() {
         Err(Rejection::Compacted)
     } else {
         Ok(())

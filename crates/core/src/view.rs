@@ -17,6 +17,12 @@ pub trait View {
     /// The oldest readable revision, or 0 if the store has never been compacted.
     fn compacted(&self) -> Revision;
 
+    /// If a forced recovery has jumped over `revision`, the revision at which it landed. Reading a skipped revision fails
+    /// as for a compacted one.
+    fn jump_over(&self, _revision: Revision) -> Option<Revision> {
+        None
+    }
+
     /// The key as of `at`, if it was live.
     fn key(&self, key: &[u8], at: Revision) -> Option<KeyMeta>;
 

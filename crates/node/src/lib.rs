@@ -75,7 +75,7 @@ pub use common::error::Error;
 #[cfg(feature = "metrics")]
 pub use common::metrics;
 pub use common::options::{Autopilot, NodeOptions, Retention};
-pub use common::revision_clock::revision_at;
+pub use common::revision_clock::{BUMP_AT_START, revision_at};
 pub use common::start_stage::{StartProgress, StartStage};
 pub use common::version::{API_VERSION, ETCD_SERVER, version_json};
 pub use common::{stages, urls};
@@ -112,6 +112,8 @@ pub use snapshot::restore::{
     Defragmented, Restore, RestorePurpose, Restored, claim, data_dir_id, defragment, defragment_with, import_etcd,
     import_etcd_with, restore, restore_as, restore_with, snapshot_hash, snapshot_hash_with,
 };
+#[doc(hidden)]
+pub use snapshot::snapshot_header;
 pub use snapshot::{
     EtcdRestoreLog, HashedSnapshot, ReplicaSnapshot, SNAPSHOT_CONTEXT, SnapshotReader, SnapshotStatus,
     check_etcd_database, etcd_members, snapshot_status, snapshot_status_with,

@@ -217,6 +217,9 @@ pub struct History {
     /// The peer URLs of the latest members that an operator removed, unless a member has them again.
     #[prost(string, repeated, tag = "5")]
     pub retired_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Set from a restore of several members until a Stamp has bumped the revision.
+    #[prost(bool, tag = "14")]
+    pub awaits_bump: bool,
 }
 /// Values of Standing.writes.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -312,6 +315,9 @@ pub struct Stamp {
     /// Additions to History.retired_urls.
     #[prost(string, repeated, tag = "3")]
     pub retired_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The revision to advance to, if History.awaits_bump is still set. Earlier versions refuse such a replica's engine.
+    #[prost(int64, tag = "12")]
+    pub first_revision: i64,
 }
 /// What one replica has.
 #[derive(Clone, PartialEq, ::prost::Message)]

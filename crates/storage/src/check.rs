@@ -5,6 +5,7 @@
 
 use crate::compression::Dictionaries;
 use crate::engine::{Engine, plain_name, stored_name};
+use crate::gaps::Gaps;
 use crate::keys::{self, Keys, RowKey, Table};
 use crate::rows::{self, Format, GroupState, TableDigest};
 use crate::system_tables::{SystemKey, SystemTables};
@@ -97,8 +98,8 @@ fn states(engine: &dyn Engine, fault: &mut dyn FnMut(RowFault)) -> Result<(BTree
         known_groups.insert(group.get());
         // The main scan reports corrupt state rows.
         if let Ok(state) = GroupState::decode(&key, &row) {
-            let mut check = GroupCheck::new(state);
-            let keys = Keys { group, generation: check.state.generation };
+            let keys = Keys { group, generation: state.generation };
+            let mut check = GroupCheck::new(state, skipped_revisions(engine, keys)?);
             for id in check.state.compression.dictionary_ids() {
                 match check.dictionaries.load_one(engine, keys, id) {
                     Err(StorageError::Corrupt { what, .. }) => fault(RowFault::of(&keys.dictionary(id), &what)),
@@ -120,7 +121,23 @@ fn states(engine: &dyn Engine, fault: &mut dyn FnMut(RowFault)) -> Result<(BTree
     Ok((groups, known_groups))
 }
 
+/// Reads the gaps ahead of the main scan, which reaches the records first. That scan reports the corrupt rows.
+fn skipped_revisions(engine: &dyn Engine, keys: Keys) -> Result<Gaps> {
+    let mut skipped = Gaps::default();
+    engine.scan(&keys.system_start(), &keys.system_end(), &mut |key, row| {
+        let name = Keys::rest(key).and_then(|rest| plain_name(engine, rest));
+        if let Some(SystemKey::Gap(from)) = name.and_then(|name| SystemKey::decode(&name))
+            && let Ok(content) = rows::open(key, row)
+        {
+            skipped.load(from, content);
+        }
+        ControlFlow::Continue(())
+    })?;
+    Ok(skipped)
+}
+
 struct GroupCheck {
+    skipped: Gaps,
     state: GroupState,
     index: TableDigest,
     system: TableDigest,
@@ -132,9 +149,10 @@ struct GroupCheck {
 }
 
 impl GroupCheck {
-    fn new(state: GroupState) -> Self {
-        let gaps = GapDetector::new(state.compacted.next(), state.compacted);
+    fn new(state: GroupState, skipped: Gaps) -> Self {
+        let gaps = GapDetector::new(state.compacted.next(), state.compacted, skipped.clone());
         Self {
+            skipped,
             index: TableDigest::default(),
             system: TableDigest::default(),
             tables: SystemTables::default(),
@@ -204,7 +222,7 @@ impl Check<'_> {
         group.newest_record = rev.main;
         // An undecodable record may or may not end its revision, so resume gap detection at the next revision.
         let Ok(StoredRecord { record, last, .. }) = decoded else {
-            group.gaps = GapDetector::new(rev.main.next(), rev.main);
+            group.gaps = GapDetector::new(rev.main.next(), rev.main, group.skipped.clone());
             return decoded.map(drop);
         };
         if group.gap_free && !group.gaps.step(rev, last) {
@@ -291,13 +309,13 @@ impl Check<'_> {
                     (self.fault)(RowFault::of(&start, &what));
                 }
             }
-            let newest = group.state.revision;
+            let newest = group.skipped.last_written(group.state.revision);
             let ends = group.newest_record == newest && (!group.gap_free || group.gaps.ends_at(newest));
             if newest > group.state.compacted && newest > Revision::INITIAL && !ends {
                 let missing = keys.record(Rev::new(newest, 0));
                 (self.fault)(RowFault::of(&missing, "the newest record is missing"));
             }
-            self.seen.revisions.insert(*id, newest);
+            self.seen.revisions.insert(*id, group.state.revision);
             self.seen.applied.insert(*id, group.state.applied);
         }
     }

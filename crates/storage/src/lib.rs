@@ -23,6 +23,7 @@ mod compaction;
 mod compression;
 pub mod engine;
 mod error;
+mod gaps;
 mod hash;
 mod index;
 mod keys;
@@ -49,6 +50,8 @@ pub use engine::{
     open_engine, open_for_check,
 };
 pub use error::{EngineError, StorageError};
+#[doc(hidden)]
+pub use gaps::Gaps;
 pub use hash::{HashKv, Hasher};
 pub use low_priority::with_low_priority;
 pub use maintenance::{Progress, WriteBackReport};

@@ -8,6 +8,7 @@ use crate::checkpoint::{Lag, Round};
 use crate::compaction::Sweep;
 use crate::compression::{Ledger, RecordWriter, Trainer};
 use crate::engine::{Batch, get_each, stored_name};
+use crate::gaps::Gaps;
 use crate::keys;
 use crate::low_priority::yield_if_due;
 use crate::rows::{self, Format, GroupState, TableDigest};
@@ -57,14 +58,21 @@ pub struct WriteBackReport {
     pub empty: bool,
 }
 
+/// What becomes of the revisions before a jump.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Past {
+    Compacted,
+    Kept,
+}
+
 /// Tracks the group's rows in the engine. Its lock serializes the maintenance steps.
 pub(crate) struct Persistence {
     /// A copy of the state row.
     pub state: GroupState,
     /// The version in the format row. The first write upgrades it, not startup, which must work on a full disk.
     pub format: Format,
-    /// Whether the next write needs [`Format::Receipts`].
-    pub has_receipts: bool,
+    /// The next write raises `format` to this.
+    needed_format: Format,
     pub trainer: Trainer,
     pub times: StoredTimes,
     /// The threads that compress records.
@@ -92,7 +100,7 @@ impl Persistence {
         Self {
             state,
             format,
-            has_receipts: false,
+            needed_format: Format::Plain,
             trainer,
             times,
             compression_threads: 1,
@@ -106,6 +114,10 @@ impl Persistence {
             // Not until cleanup has checked, because a crash may have interrupted an install.
             is_clean: false,
         }
+    }
+
+    pub fn require_format(&mut self, format: Format) {
+        self.needed_format = self.needed_format.max(format);
     }
 
     /// Schedules the keys that are dirty now for [`Store::deferred_checkpoint_step`].
@@ -128,7 +140,7 @@ impl Store {
         let row = rows::seal(&key, &state.encode());
         batch.put(key, row);
         let needed = if state.compression.is_enabled { Format::Compressed } else { Format::Plain };
-        let needed = if persistence.has_receipts { Format::Receipts } else { needed };
+        let needed = needed.max(persistence.needed_format);
         if persistence.format < needed {
             needed.put(self.engine.as_ref(), &mut batch);
         }
@@ -189,7 +201,7 @@ impl Store {
         let tombstone_bytes = write_records(&pending, generation, persistence, &mut state.compression, &mut batch);
         let saved_bytes = (state.compression.saved_bytes - persistence.state.compression.saved_bytes) as usize;
         write_system_changes(&pending, generation, &mut state.system, &mut batch)?;
-        persistence.has_receipts |= generation.system.read().tables.receipts.is_enabled();
+        persistence.require_format(generation.system.read().tables.format());
         state.applied = newest.applied;
         state.revision = newest.revision;
         state.compacted = newest.compacted;
@@ -243,11 +255,27 @@ impl Store {
     }
 
     /// Durably advances the revision by `amount`, marks all earlier revisions as compacted, and returns the new
-    /// revision. The store must not have a writer yet. Blocks on disk I/O.
+    /// revision. Blocks on disk I/O.
     ///
     /// # Panics
     /// If a write is committed during the call.
     pub fn bump_revision(&self, amount: u64) -> Result<Revision> {
+        self.jump(amount, Past::Compacted)
+    }
+
+    /// As [`Store::bump_revision`], but the earlier revisions stay readable, behind a [gap](Store::gaps).
+    #[doc(hidden)]
+    pub fn skip_revisions(&self, amount: u64) -> Result<Revision> {
+        self.jump(amount, Past::Kept)
+    }
+
+    /// From the next write on, versions that would not bump the revision when the log says so refuse the engine.
+    #[doc(hidden)]
+    pub fn expect_logged_bump(&self) {
+        self.persistence.lock().require_format(Format::Jumps);
+    }
+
+    fn jump(&self, amount: u64, past: Past) -> Result<Revision> {
         self.flush()?;
         let mut persistence = self.persistence.lock();
         let generation = self.generation();
@@ -256,10 +284,25 @@ impl Store {
         let mut newest = self.newest.lock();
         assert_eq!(newest.applied, persistence.state.applied, "a write was committed during a revision bump");
         let revision = bumped(newest.revision, amount)?;
-        let state = GroupState { revision, compacted: revision, checkpoint: revision, ..persistence.state.clone() };
-        self.write(&mut persistence, Batch::default(), state)?;
+        let leaves_gap = past == Past::Kept && revision > newest.revision;
+        let compacted = match past {
+            Past::Compacted => revision,
+            Past::Kept => newest.compacted,
+        };
+        let mut state = GroupState { revision, compacted, checkpoint: revision, ..persistence.state.clone() };
+        let mut batch = Batch::default();
+        if leaves_gap {
+            let (name, content) = Gaps::row(newest.revision, revision);
+            let key = generation.keys.system(&stored_name(self.engine.as_ref(), &name.encode()));
+            state.system.add(rows::put(&mut batch, &key, &content));
+            persistence.require_format(Format::Jumps);
+        }
+        self.write(&mut persistence, batch, state)?;
+        if leaves_gap {
+            generation.system.write().tables.gaps.insert(newest.revision, revision);
+        }
         newest.revision = revision;
-        newest.compacted = revision;
+        newest.compacted = compacted;
         drop(newest);
         self.writer().publish();
         self.engine.flush()?;

@@ -31,11 +31,13 @@ pub(crate) enum Format {
     Compressed,
     /// As `Compressed`, and the system tables may have [receipts](crate::receipts).
     Receipts,
+    /// As `Receipts`, and the revision may jump: over a [gap](crate::gaps), or as a log entry is applied.
+    Jumps,
 }
 
 impl Format {
     /// The highest number that a format row can have.
-    pub const NUMBER_MAX: u32 = 7;
+    pub const NUMBER_MAX: u32 = 9;
 
     /// The number in the format row. An [encrypted engine](crate::engine::EncryptedEngine) has numbers of its own.
     fn number(self, is_encrypted: bool) -> u32 {
@@ -44,6 +46,7 @@ impl Format {
             Self::Plain => 2 + u32::from(is_encrypted),
             Self::Compressed => 4 + u32::from(is_encrypted),
             Self::Receipts => 6 + u32::from(is_encrypted),
+            Self::Jumps => 8 + u32::from(is_encrypted),
         }
     }
 
@@ -54,6 +57,7 @@ impl Format {
             2 | 3 => Some((Self::Plain, number == 3)),
             4 | 5 => Some((Self::Compressed, number == 5)),
             6 | 7 => Some((Self::Receipts, number == 7)),
+            8 | 9 => Some((Self::Jumps, number == 9)),
             _ => None,
         }
     }

@@ -8,6 +8,7 @@
 use crate::cache::RecordCache;
 use crate::compression::Dictionaries;
 use crate::engine::{DiskSpace, Engine, EngineUsage, ProgressFn};
+use crate::gaps::Gaps;
 use crate::hash::CompactionDigest;
 use crate::index::KeyIndex;
 use crate::keys::Keys;
@@ -306,6 +307,12 @@ impl Store {
         self.generation().published.lock().compacted
     }
 
+    /// The revisions that were [skipped](Store::skip_revisions).
+    #[doc(hidden)]
+    pub fn gaps(&self) -> Gaps {
+        self.generation().system.read().tables.gaps.clone()
+    }
+
     /// The log position of the published state.
     pub fn applied(&self) -> Applied {
         self.generation().published.lock().applied
@@ -598,6 +605,10 @@ impl View for Writer<'_> {
 
     fn compacted(&self) -> Revision {
         self.newest.compacted
+    }
+
+    fn jump_over(&self, revision: Revision) -> Option<Revision> {
+        self.generation.system.read().tables.gaps.jump_over(revision)
     }
 
     fn key(&self, key: &[u8], at: Revision) -> Option<KeyMeta> {

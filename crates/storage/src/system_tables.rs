@@ -1,5 +1,5 @@
 //! The replicated system tables: leases, member attributes, removed member ids, alarms, versions, users and roles,
-//! the catalog of keyspaces, and receipts.
+//! the catalog of keyspaces, receipts, and gaps in the revisions.
 //!
 //! The tables live in memory, and each row is also stored in the engine. The keys attached to a lease are not stored;
 //! they are derived from the index.
@@ -15,17 +15,20 @@
 //! - `6 | 2 | name`: a role
 //! - `7 | id u64 BE`: a row of the catalog, which the store does not interpret
 //! - `8 | number u64 BE`: a [receipt](crate::receipts)
+//! - `9 | revision i64 BE`: the revision after the [gap](crate::gaps) that follows this one, as i64 LE
 //!
 //! Table 6 has no rows until auth is first changed, so a store that never used auth has the same rows as one written
 //! before auth existed.
 
+use crate::gaps::Gaps;
 use crate::receipts::Receipts;
+use crate::rows::Format;
 use bytes::Bytes;
 use quorate_core::KeyCopier;
 use quorate_core::auth::{Role, User};
 use quorate_core::{
-    Alarm, AlarmKind, AuthState, ClusterVersions, Lease, LeaseId, MemberAttributes, MemberId, Record, SystemChange,
-    codec,
+    Alarm, AlarmKind, AuthState, ClusterVersions, Lease, LeaseId, MemberAttributes, MemberId, Record, Revision,
+    SystemChange, codec,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -38,6 +41,7 @@ const TABLE_VERSIONS: u8 = 5;
 const TABLE_AUTH: u8 = 6;
 const TABLE_CATALOG: u8 = 7;
 const TABLE_RECEIPT: u8 = 8;
+const TABLE_GAP: u8 = 9;
 
 const AUTH_SETTINGS: u8 = 0;
 const AUTH_USER: u8 = 1;
@@ -62,6 +66,7 @@ pub(crate) enum SystemKey {
     Role(String),
     Catalog(u32),
     Receipt(u64),
+    Gap(Revision),
 }
 
 impl SystemKey {
@@ -94,6 +99,7 @@ impl SystemKey {
             Self::Role(name) => with_name(AUTH_ROLE, name),
             Self::Catalog(id) => with_id(TABLE_CATALOG, u64::from(*id)),
             Self::Receipt(number) => with_id(TABLE_RECEIPT, *number),
+            Self::Gap(from) => with_id(TABLE_GAP, from.get().cast_unsigned()),
         }
     }
 
@@ -119,6 +125,7 @@ impl SystemKey {
             (TABLE_VERSIONS, []) if id == 0 => Some(Self::Versions),
             (TABLE_CATALOG, []) => u32::try_from(id).ok().map(Self::Catalog),
             (TABLE_RECEIPT, []) => Some(Self::Receipt(id)),
+            (TABLE_GAP, []) => Some(Self::Gap(Revision::new(id.cast_signed()))),
             _ => None,
         }
     }
@@ -147,9 +154,21 @@ pub(crate) struct SystemTables {
     /// Copy-on-write, so that a reader can tell by the pointer whether it has changed.
     pub catalog: Arc<CatalogRows>,
     pub receipts: Receipts,
+    pub gaps: Gaps,
 }
 
 impl SystemTables {
+    /// The oldest format that can hold these rows.
+    pub fn format(&self) -> Format {
+        if !self.gaps.is_empty() {
+            Format::Jumps
+        } else if self.receipts.is_enabled() {
+            Format::Receipts
+        } else {
+            Format::Plain
+        }
+    }
+
     /// Estimates how many bytes `change` would add to the rows of users and roles. A change carries the whole new row,
     /// so its own size would count a large role again for every permission that is granted.
     pub fn auth_growth(&self, change: &SystemChange) -> usize {
@@ -212,7 +231,8 @@ impl SystemTables {
         let roles = self.auth.roles().iter().map(|(name, role)| (SystemKey::Role(name.clone()), encode_role(role)));
         let catalog = self.catalog.iter().map(|(id, value)| (SystemKey::Catalog(*id), value.to_vec()));
         let rows = leases.chain(members).chain(removed).chain(alarms).chain(versions);
-        rows.chain(auth).chain(users).chain(roles).chain(catalog).chain(self.receipts.rows())
+        let gaps = self.gaps.jumps().map(|(from, to)| Gaps::row(from, to));
+        rows.chain(auth).chain(users).chain(roles).chain(catalog).chain(self.receipts.rows()).chain(gaps)
     }
 
     /// Decodes one row into its table. Returns `None` if the row is malformed.
@@ -235,6 +255,7 @@ impl SystemTables {
             SystemKey::Role(name) => self.apply(&SystemChange::RoleSet(name, codec::decode_role(bytes).ok()?)),
             SystemKey::Catalog(id) => self.set_catalog_row(id, bytes),
             SystemKey::Receipt(number) => self.receipts.load(number, content)?,
+            SystemKey::Gap(from) => self.gaps.load(from, content)?,
         }
         Some(())
     }
@@ -398,7 +419,7 @@ mod tests {
     #[test]
     fn attached_key_does_not_retain_its_value() {
         let entry = Bytes::from(b"keyvalue".to_vec());
-        let rev = quorate_core::Rev::new(quorate_core::Revision::new(2), 0);
+        let rev = quorate_core::Rev::new(Revision::new(2), 0);
         let lease = LeaseId::new(7);
         let change =
             quorate_core::Change::Put { create_revision: rev.main, version: 1, lease, value: entry.slice(3..) };

@@ -4,6 +4,7 @@
 
 use crate::compression::RawRecord;
 use crate::engine::get_each;
+use crate::gaps::Gaps;
 use crate::index::Kind;
 use crate::low_priority::yield_if_due;
 use crate::store::Generation;
@@ -151,6 +152,10 @@ impl View for ReadView {
         self.oldest
     }
 
+    fn jump_over(&self, revision: Revision) -> Option<Revision> {
+        self.generation.system.read().tables.gaps.jump_over(revision)
+    }
+
     fn key(&self, key: &[u8], at: Revision) -> Option<KeyMeta> {
         self.generation.index.get(key, at)
     }
@@ -207,11 +212,14 @@ pub(crate) struct GapDetector {
     next: Rev,
     after_last: bool,
     oldest: Revision,
+    /// The revisions that never had records.
+    skipped: Gaps,
 }
 
 impl GapDetector {
-    pub(crate) fn new(from: Revision, oldest: Revision) -> Self {
-        Self { next: Rev::new(from.max(oldest.next()).max(Revision::INITIAL.next()), 0), after_last: true, oldest }
+    pub(crate) fn new(from: Revision, oldest: Revision, skipped: Gaps) -> Self {
+        let first = skipped.next_written(from.max(oldest.next()).max(Revision::INITIAL.next()));
+        Self { next: Rev::new(first, 0), after_last: true, oldest, skipped }
     }
 
     pub(crate) fn step(&mut self, rev: Rev, last: bool) -> bool {
@@ -219,7 +227,11 @@ impl GapDetector {
             return true;
         }
         let expected = rev == self.next;
-        self.next = if last { Rev::new(rev.main.next(), 0) } else { Rev::new(rev.main, rev.sub + 1) };
+        self.next = if last {
+            Rev::new(self.skipped.next_written(rev.main.next()), 0)
+        } else {
+            Rev::new(rev.main, rev.sub + 1)
+        };
         self.after_last = last;
         expected
     }
@@ -276,7 +288,8 @@ impl Generation {
         oldest: Revision,
         visit: &mut dyn FnMut(Record) -> ControlFlow<()>,
     ) -> Result<()> {
-        let mut gaps = GapDetector::new(from, oldest);
+        let skipped = self.system.read().tables.gaps.clone();
+        let mut gaps = GapDetector::new(from, oldest, skipped);
         let mut cursor = Rev::new(from, 0);
         while cursor.main <= to {
             let chunk = self.read_chunk(cursor, to)?;

@@ -109,8 +109,7 @@ def list_locked(quorate: Quorate, _args: argparse.Namespace) -> None:
 def save_keyspace(quorate: Quorate, name: str, certs: Path, snapshot: Path) -> None:
     cert, key = certs / f"root@{name}.crt", certs / f"root@{name}.key"
     env = {"QUORATE_CERT": str(cert), "QUORATE_KEY": str(key)} if cert.exists() else {}
-    if name != DEFAULT:
-        env["QUORATE_KEYSPACE"] = name
+    env["QUORATE_KEYSPACE"] = name
     # A snapshot is read locally. After this linearizable read, the replica has every acknowledged write.
     try:
         quorate.run("endpoint", "health", env=env)
@@ -158,7 +157,10 @@ def save(quorate: Quorate, args: argparse.Namespace) -> None:
 
 
 def unpack(quorate: Quorate, args: argparse.Namespace) -> None:
-    """Checks that a restore would drop no keyspace, and extracts the snapshot of the default one."""
+    """Checks that a restore would drop no keyspace, and extracts the snapshot of the default one.
+
+    Prints the option that `quorate snapshot restore` needs to go on without the named keyspaces, if it may.
+    """
     archive = Archive(args.file)
     dropped = {*archive.keyspaces, *args.existing} - archive.saved - {*args.skip_keyspace}
     if dropped:
@@ -173,8 +175,9 @@ def unpack(quorate: Quorate, args: argparse.Namespace) -> None:
             except Failure as error:
                 raise Failure(f"keyspace {name}: {error}") from error
     archive.extract(DEFAULT, args.destination)
-    if archive.is_plain:
-        print("note: this file holds only the default keyspace", file=sys.stderr)
+    # Only that command knows which keyspaces a plain snapshot leaves out.
+    if not archive.is_plain or args.skip_keyspace:
+        print(f"--keyspace={DEFAULT}")
 
 
 def restore_keyspace(quorate: Quorate, name: str, keyspace: Any, snapshot: Path, members: int) -> None:

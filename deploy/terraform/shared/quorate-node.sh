@@ -257,15 +257,15 @@ sort_options() {
 
 # Usage: restore FILE [OPTION...], with the options of `quorate snapshot restore`, and --skip-keyspace.
 restore() {
-    local source=$1
+    local source=$1 selection=
     sort_options "${@:2}"
     require_empty_member
     # A URL or a pipe can only be a plain snapshot.
     if [[ -f $1 ]]; then
         source=$scratch/default.db
-        cluster_snapshot unpack "$1" "$source" "${SKIP_OPTIONS[@]}"
+        selection=$(cluster_snapshot unpack "$1" "$source" "${SKIP_OPTIONS[@]}")
     fi
-    start_from quorate snapshot restore "$source" "${OTHER_OPTIONS[@]}"
+    start_from quorate snapshot restore "$source" ${selection:+"$selection"} "${OTHER_OPTIONS[@]}"
     if [[ -f $1 ]]; then restore-keyspaces "$1"; fi
 }
 

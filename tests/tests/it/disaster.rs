@@ -23,7 +23,7 @@ async fn wait_members(client: &Client, expected: usize) {
 }
 
 /// Adds a member to a single-member cluster and waits until it serves.
-async fn join(cluster: &mut Cluster, survivor: usize) -> usize {
+pub async fn join(cluster: &mut Cluster, survivor: usize) -> usize {
     let new = cluster.prepare_to_join_survivor(survivor);
     let client = cluster.client(survivor);
     let added = MemberAddRequest { peer_urls: vec![cluster.peer_url(new)], is_learner: false };

@@ -124,10 +124,14 @@ async fn offline_commands_take_the_key_and_write_no_plaintext(engines: Engines) 
     put(&cluster, 0..40).await;
     let [plain, sealed] = ["plain", "sealed"].map(|name| cluster.dir().join(name).display().to_string());
     let save = ["--endpoints", &cluster.endpoint(0), "snapshot", "save"];
-    for (args, is_plain) in [(&[plain.as_str()][..], true), (&[&sealed, KEY_A], false)] {
-        let output = quorate.output(&[&save[..], args].concat());
+    for target in [plain.as_str(), &format!("file://{plain}"), "-"] {
+        let output = quorate.output(&[&save[..], &[target]].concat());
         let stderr = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success() && stderr.contains("this snapshot is plaintext") == is_plain, "{stderr}");
+        assert!(!output.status.success() && stderr.contains("pass --allow-plaintext"), "{stderr}");
+        assert!(output.stdout.is_empty() && !fs::exists(&plain).expect("a lookup"));
+    }
+    for args in [[plain.as_str(), "--allow-plaintext"], [&sealed, KEY_A]] {
+        quorate.run(&[&save[..], &args].concat()).expect("a snapshot");
     }
     assert!(cluster.terminate(0).await.success());
     let content = fs::read(&sealed).expect("the snapshot");

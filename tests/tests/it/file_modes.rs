@@ -46,7 +46,8 @@ async fn data_files_are_private_and_stay_with_the_directorys_owner() {
         let Some(mut cluster) = Cluster::start(spec).await else { return };
         let run = |line: &str| quorate.run(&line.split(' ').collect::<Vec<_>>());
         run(&format!("--endpoints {} keyspace create a", cluster.endpoint(0))).unwrap();
-        run(&format!("--endpoints {} snapshot save {}", cluster.endpoint(0), file.display())).unwrap();
+        run(&format!("--endpoints {} --keyspace default snapshot save {}", cluster.endpoint(0), file.display()))
+            .unwrap();
         eventually("a backup", async || run(&format!("backup verify {url}")).is_ok()).await;
         assert!(cluster.terminate(0).await.success());
         assert_none(&cluster.data_dir(0), is_exposed);
@@ -58,7 +59,8 @@ async fn data_files_are_private_and_stay_with_the_directorys_owner() {
         std::fs::create_dir(&data).unwrap();
         chown(&data, Some(NOBODY), Some(NOBODY)).unwrap();
         let dirs = format!("--data-dir {} --wal-dir {}", data.display(), wal.display());
-        run(&format!("snapshot restore {} {dirs} --storage-engine {engine}", file.display())).unwrap();
+        run(&format!("--keyspace default snapshot restore {} {dirs} --storage-engine {engine}", file.display()))
+            .unwrap();
         symlink(&file, data.join("link")).unwrap();
         let is_unusable = |it: &Metadata| is_exposed(it) || (it.uid(), it.gid()) != (NOBODY, NOBODY);
         assert_none(&data, is_unusable);

@@ -207,7 +207,9 @@ async fn a_stopped_replica_is_saved_with_the_entries_of_its_log(engines: Engines
     let removed = data_dir.join("removed");
     eventually("the data to be set aside", async || removed.exists()).await;
     let removed_flag = path_flag("data-dir", &removed);
-    quorate.run(&["snapshot", "save", &default, &removed_flag, &wal_flag, KEY_A]).expect("a snapshot");
+    quorate
+        .run(&["--keyspace=default", "snapshot", "save", &default, &removed_flag, &wal_flag, KEY_A])
+        .expect("a snapshot");
     cluster.kill9(0);
 
     for dir in [&data_dir, wal.path()] {
@@ -215,7 +217,9 @@ async fn a_stopped_replica_is_saved_with_the_entries_of_its_log(engines: Engines
     }
     let identity = cluster.identity_flags(0);
     let identity: Vec<&str> = identity.iter().map(String::as_str).collect();
-    quorate.run(&[&["snapshot", "restore", &default, &wal_flag, KEY_A], &identity[..]].concat()).expect("a restore");
+    quorate
+        .run(&[&["--keyspace=default", "snapshot", "restore", &default, &wal_flag, KEY_A], &identity[..]].concat())
+        .expect("a restore");
     cluster.restart(0);
     cluster.wait_serving().await;
     assert_has_keys(&cluster, "default", 3).await;

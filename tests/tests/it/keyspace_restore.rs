@@ -45,7 +45,8 @@ async fn connect(cluster: &Cluster, member: usize, keyspace: &str) -> Client {
 /// Runs `snapshot save` with these flags, and returns the file.
 fn save(cluster: &Cluster, cli: &Cli, flags: &str) -> String {
     let path = cluster.dir().join("snapshot.db").display().to_string();
-    cli.run(format!("snapshot save {path} {flags}").trim());
+    let keyspace = if flags.contains("--keyspace") { "" } else { " --keyspace default" };
+    cli.run(format!("snapshot save {path}{keyspace} {flags}").trim());
     path
 }
 
@@ -128,8 +129,8 @@ async fn a_point_in_time_is_restored_beside_its_source_and_starts_a_timeline() {
     eventually("the archived writes", async || window_ends() == [3]).await;
 
     cli.fails(&format!("keyspace restore b {url} --to-revision 9"), "outside the restorable window");
-    let restored =
-        cli.run(&format!("keyspace restore b {url} --to-revision 2 --backup-url {url} --revision-time 1767225600"));
+    let bump = "--bump-revision 3153599999998 --mark-compacted";
+    let restored = cli.run(&format!("keyspace restore b {url} --to-revision 2 --backup-url {url} {bump}"));
     assert_eq!(restored, "Keyspace b restored at revision 3153600000000 (keys: 1)\n");
     assert_eq!(cli.run("--keyspace b get key"), "key\ngood\n");
     cli.fails("--keyspace b get key --rev 2", "compacted");

@@ -192,7 +192,7 @@ fn a_dash_names_standard_input() {
     home.run("quorate --keyspace a --user 'root:two words' get key");
     assert!(home.run("echo 'name: piped' | quorate config dump -").contains("piped"));
     home.fails("echo 'election-timeout: soon' | quorate config check -", "election-timeout");
-    home.run("printf %064d 7 >key; cat key | quorate snapshot save sealed --encryption-key-file -");
+    home.run("printf %064d 7 >key; cat key | quorate snapshot save sealed --keyspace default --encryption-key-file -");
     home.run("quorate snapshot status sealed --encryption-key-file key");
     home.fails("quorate snapshot status sealed", "encrypted");
 }

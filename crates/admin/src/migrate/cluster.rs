@@ -83,7 +83,7 @@ impl Cluster {
         Ok(low)
     }
 
-    async fn is_readable(&self, revision: i64) -> Result<bool> {
+    pub async fn is_readable(&self, revision: i64) -> Result<bool> {
         match self.header_at(revision).await {
             Err(error) if error.is(ClientError::is_compacted) => Ok(false),
             result => result.map(|_| true),

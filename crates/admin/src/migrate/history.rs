@@ -44,6 +44,11 @@ pub enum Seeding {
 impl Base {
     pub async fn read(source: &Cluster) -> Result<Seeding> {
         let revision = source.oldest_revision(1).await?;
+        // Such a jump is far larger than the rest of the history, so it includes the middle.
+        let newest = source.revision().await?;
+        if newest - revision > REVISIONS_MAX && !source.is_readable(revision.midpoint(newest)).await? {
+            return Ok(Seeding::Snapshot("--force-new-cluster has skipped revisions of the source".to_owned()));
+        }
         if revision == 1 {
             return Ok(Seeding::Replay);
         }

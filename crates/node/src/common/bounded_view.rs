@@ -80,6 +80,10 @@ impl<V: View<Error = StorageError>> View for BoundedView<'_, V> {
         self.view.compacted()
     }
 
+    fn jump_over(&self, revision: Revision) -> Option<Revision> {
+        self.view.jump_over(revision)
+    }
+
     fn key(&self, key: &[u8], at: Revision) -> Option<KeyMeta> {
         self.spend(1, 0).ok()?;
         self.view.key(key, at)

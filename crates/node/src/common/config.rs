@@ -74,7 +74,8 @@ pub struct Config {
     /// Turns this member and its existing data into a one-member cluster. Takes effect once, and is then ignored until
     /// the member has been started without it.
     pub force_new_cluster: bool,
-    /// How many revisions `force_new_cluster` skips ahead. If nonzero, all earlier revisions count as compacted.
+    /// How many revisions `force_new_cluster` skips ahead, after which all earlier ones count as compacted. With 0, it
+    /// skips to a revision that [follows the clock](crate::revision_at), and the earlier ones stay readable.
     pub force_new_cluster_bump: u64,
     /// Maximum number of learners.
     pub learners_max: usize,

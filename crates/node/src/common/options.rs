@@ -37,6 +37,9 @@ pub struct NodeOptions {
     /// Lets [`Config::force_new_cluster`] apply to a [catalog-only](crate::Node::is_catalog_only) member, after all
     /// voters are lost. The named keyspaces are kept, and the default keyspace loses its keys and leases.
     pub force_new_cluster_without_keys: bool,
+    /// Keeps [`Config::force_new_cluster`] from skipping revisions. For the simulator, whose oracle counts them.
+    #[doc(hidden)]
+    pub force_new_cluster_reuses_revisions: bool,
     /// Keeps this member from compressing its engines, its backup uploads and its connections to peers. Records that
     /// are already compressed are converted back in the background.
     pub disable_compression: bool,

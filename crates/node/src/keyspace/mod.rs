@@ -488,6 +488,10 @@ impl History for StoreHistory {
         self.0.compacted()
     }
 
+    fn jumps(&self) -> Vec<(Revision, Revision)> {
+        self.0.gaps().jumps().collect()
+    }
+
     fn scan(
         &self,
         from: Revision,

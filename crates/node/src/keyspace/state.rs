@@ -557,6 +557,10 @@ impl ApplyHooks for GroupState {
         self.write_back_wanted.notify_one();
     }
 
+    fn on_bump(&self, revision: Revision) {
+        self.hub.advance(revision);
+    }
+
     fn before_snapshot(&self, membership: &[u8]) {
         if self.is_catalog_only_in(membership) && !self.set_catalog_only(true) {
             tracing::info!("this member is now catalog-only: it stores no keys or leases of the default keyspace");

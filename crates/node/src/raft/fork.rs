@@ -34,6 +34,8 @@ pub(crate) struct NewTimeline {
     /// The lost replicas may have been ahead of this one. Clients that saw their revisions must not see the same
     /// numbers again with different content.
     pub revision_bump: u64,
+    /// Whether the revisions before the bump stay readable. Those of `archived` never do.
+    pub keeps_history: bool,
     /// Replaces the replica's keys, leases, users and roles.
     pub archived: Option<ArchivedData>,
 }
@@ -137,8 +139,12 @@ impl NewTimeline {
                 ..unfinished
             });
             rewrite_membership(store, history::attach(&store.membership(), before_bump).map_err(Error::fatal)?.into())?;
-            let revision = store.bump_revision(self.revision_bump)?;
-            tracing::warn!(revision = revision.get(), "bumped the revision; all earlier revisions are compacted");
+            if self.keeps_history {
+                store.skip_revisions(self.revision_bump)?;
+            } else {
+                let revision = store.bump_revision(self.revision_bump)?;
+                tracing::warn!(revision = revision.get(), "bumped the revision; all earlier revisions are compacted");
+            }
         }
         fork.start_revision = store.revision().get();
         history::record_automatic_writes(&mut history, fork.parent_writes, writes(store.revision(), &store.auth()));

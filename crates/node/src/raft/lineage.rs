@@ -8,6 +8,7 @@ use super::liveness::Liveness;
 use super::standing::Stored;
 use super::types::LogId;
 use crate::common::ids::ReplicaId;
+use crate::common::revision_clock::revision_after;
 use crate::peer::Peers;
 use crate::released;
 use crate::timeline::history::{self, fork_id, timeline_id};
@@ -192,7 +193,12 @@ impl Lineage {
             return Ok(None);
         }
         let nonce = self.peers.env().random_u64().max(1);
-        Ok(Some(codec::stamp_body(&history::stamp(&history::read(&self.store.membership())?, id.index, nonce))))
+        let history = history::read(&self.store.membership())?;
+        let mut stamp = history::stamp(&history, id.index, nonce);
+        if history.awaits_bump {
+            stamp.first_revision = revision_after(self.store.revision(), self.peers.env().wall_clock_ms()).get();
+        }
+        Ok(Some(codec::stamp_body(&stamp)))
     }
 
     /// What this replica's messages say of it.

@@ -68,6 +68,9 @@ pub(crate) trait ApplyHooks: Send + Sync + 'static {
     /// A membership or a change to the catalog was applied and is visible.
     fn on_membership(&self, log_id: LogId);
 
+    /// The revision has jumped, and all earlier ones are compacted.
+    fn on_bump(&self, _revision: Revision) {}
+
     /// The state is about to be replaced by a snapshot with this membership.
     fn before_snapshot(&self, _membership: &[u8]) {}
 
@@ -213,6 +216,12 @@ impl<H: ApplyHooks> StateMachine<H> {
     }
 
     fn apply_stamp(&self, stamp: Stamp, log_id: LogId, times: ApplyTimes) -> io::Result<()> {
+        let mut history = history::read(&self.store.membership())?;
+        // A later leader repeats the bump if it has not applied this one yet.
+        if history.awaits_bump && stamp.first_revision > 0 {
+            self.bump_to(Revision::new(stamp.first_revision))?;
+            history::record_bump(&mut history, stamp.first_revision);
+        }
         let revision = self.store.revision();
         let mark = TermMark {
             position: Some(log_id.into()),
@@ -220,7 +229,6 @@ impl<H: ApplyHooks> StateMachine<H> {
             writes: writes(revision, &self.store.auth()),
             ..TermMark::default()
         };
-        let mut history = history::read(&self.store.membership())?;
         history::apply_stamp(&mut history, stamp, mark);
         let membership = history::attach(&self.store.membership(), history)?;
         let mut writer = self.store.writer();
@@ -229,6 +237,17 @@ impl<H: ApplyHooks> StateMachine<H> {
         drop(writer);
         self.hooks.on_applied(revision, &[], &[], Vec::new(), log_id, times);
         self.history_changed()
+    }
+
+    /// The bump is durable before its entry counts as applied, so after a crash the store may be there already.
+    fn bump_to(&self, revision: Revision) -> io::Result<()> {
+        let current = self.store.revision();
+        if current < revision {
+            blocking(|| self.store.bump_revision(revision.get().abs_diff(current.get()))).map_err(|e| self.fail(e))?;
+            tracing::info!(revision = revision.get(), "bumped the revision of the restored data");
+            self.hooks.on_bump(revision);
+        }
+        Ok(())
     }
 
     fn history_changed(&self) -> io::Result<()> {

@@ -2,21 +2,25 @@
 //!
 //! Without named keyspaces, the old members are dropped. With named keyspaces, they may hold the only copies of those.
 //! They then stay members, as catalog-only learners, and their keyspaces are not interrupted.
+//!
+//! The lost members may have been ahead, so the revision jumps. The history before the jump stays readable, as in etcd.
 
 use super::picture::View;
 use super::steps::survivor::{continue_catalog, fork_of_default, highest};
 use super::views::ask::ask_at_start;
 use crate::cluster::catalog::has_keyspaces;
 use crate::common::error::Error;
+use crate::common::revision_clock::revision_after;
 use crate::common::settings::Settings;
 use crate::data_dir::identity::DataIdentity;
 use crate::env::{Env, blocking};
 use crate::raft::{self, MemberNode, NewTimeline, Stored};
+use crate::released::peer::PeerSupport;
 use crate::timeline::history::recency;
 use crate::timeline::relation::{Relation, relation};
-use quorate_core::{MemberId, Term};
+use quorate_core::{MemberId, Revision, Term};
 use quorate_proto::fleet_v1::{ForkCause, Standing};
-use quorate_storage::Store;
+use quorate_storage::{Store, bump_to};
 use quorate_wal::GroupLog;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -108,6 +112,21 @@ impl Force {
         })
     }
 
+    fn revision_bump(&self, config: &Settings, env: &dyn Env) -> u64 {
+        if config.force_new_cluster_bump > 0 || config.options.force_new_cluster_reuses_revisions {
+            return config.force_new_cluster_bump;
+        }
+        let known = self.others.iter().map(|view| view.standing.revision).fold(self.own.revision, i64::max);
+        bump_to(revision_after(Revision::new(known), env.wall_clock_ms()).get().unsigned_abs())
+    }
+
+    /// An amount compacts the history, as in etcd. A member of version 0.4.0 could not copy a history that has a gap.
+    fn keeps_history(&self, config: &Settings) -> bool {
+        let reads_gaps =
+            |view: &View| view.report.as_ref().is_some_and(|report| PeerSupport::from_report(report).is_newer_than_0_4);
+        config.force_new_cluster_bump == 0 && !self.own.is_catalog_only && self.others.iter().all(reads_gaps)
+    }
+
     pub async fn apply(
         self,
         config: &Settings,
@@ -120,6 +139,8 @@ impl Force {
             tracing::warn!("--force-new-cluster has no effect: there is no data, so the cluster is new anyway");
             return Ok(());
         }
+        let revision_bump = self.revision_bump(config, env);
+        let keeps_history = self.keeps_history(config);
         let Self { own, others } = self;
         let me = identity.member_id;
         let highest = highest(others.iter().map(|view| &view.standing).chain([&own]));
@@ -161,8 +182,8 @@ impl Force {
                  other members have. Add them again as new members. Remove the flag now."
             );
         }
-        let fork = fork_of_default(env, ForkCause::Forced, highest, me, &nodes, config.force_new_cluster_bump);
-        NewTimeline { fork, me, nodes, catalog, revision_bump: config.force_new_cluster_bump, archived: None }
+        let fork = fork_of_default(env, ForkCause::Forced, highest, me, &nodes, revision_bump);
+        NewTimeline { fork, me, nodes, catalog, revision_bump, keeps_history, archived: None }
             .begin_offline(log, store)
             .await
     }

@@ -14,7 +14,7 @@ use bytes::{Buf, BufMut, Bytes};
 use quorate_bolt::{Bucket, Cursor, Database, ReadError, Source};
 use quorate_core::{Record, Rev, Revision};
 use quorate_crypto::Sha256;
-use quorate_storage::SnapshotMeta;
+use quorate_storage::{Gaps, SnapshotMeta};
 use quorate_wal::{Disk, DiskFile};
 use std::collections::BTreeMap;
 use std::io;
@@ -107,7 +107,24 @@ fn own_bucket<'a>(database: &Database<File>, buckets: &'a [Bucket]) -> Option<&'
     buckets.iter().find(|bucket| bucket.name() == OWN).filter(|_| database.is_unmodified())
 }
 
+/// The header in Quorate's bucket, if it can be read. It has a checksum of its own.
+fn stored_state(database: &Database<File>, own: &Bucket) -> Option<Bytes> {
+    let mut cursor = own.cursor();
+    loop {
+        let (_, leaf) = cursor.next_leaf(database).ok()??;
+        if let Some((_, state)) = leaf.into_iter().find(|(key, _)| key == STATE) {
+            return Some(state);
+        }
+    }
+}
+
 impl Scan {
+    /// The header that Quorate wrote, without waiting for the scan.
+    pub(super) fn header(&self) -> Option<Bytes> {
+        let database = Database::open(File(self.input.file.clone())).ok()?;
+        stored_state(&database, own_bucket(&database, &database.buckets().ok()?)?)
+    }
+
     pub(super) fn new(input: InputFile) -> Result<Self, Error> {
         if !input.has_hash() && input.hash == HashCheck::Required {
             return Err(input.missing_hash());
@@ -224,6 +241,7 @@ pub(crate) struct DatabaseFile {
     /// Covers everything before the trailing hash.
     sha256: FileHash,
     content: Content,
+    gaps: Gaps,
     keys: Option<Cursor>,
     /// The offset of the last page read.
     offset: u64,
@@ -248,7 +266,18 @@ impl DatabaseFile {
         content: Content,
     ) -> Self {
         let keys = buckets.iter().find(|bucket| bucket.name() == etcd::KEY).map(Bucket::cursor);
+        let gaps = match &content {
+            Content::Own(meta) => meta.gaps().clone(),
+            // etcd only adds to the history, so the gaps of a file that it has modified are still there.
+            Content::Etcd(_) => {
+                let state =
+                    buckets.iter().find(|bucket| bucket.name() == OWN).and_then(|own| stored_state(&database, own));
+                let meta = state.and_then(|state| SnapshotMeta::decode(&state).ok());
+                meta.map(|meta| meta.gaps().clone()).unwrap_or_default()
+            }
+        };
         Self {
+            gaps,
             input,
             database,
             buckets,
@@ -322,7 +351,7 @@ impl DatabaseFile {
         let record = match entry {
             Entry::Mark(revision) => {
                 self.newest = revision;
-                if revision > compacted {
+                if revision > compacted && self.gaps.last_written(revision) == revision {
                     return Err(self.input.reject(offset, format!("revision {revision} has no key")));
                 }
                 return Ok(None);
@@ -331,10 +360,10 @@ impl DatabaseFile {
         };
         let rev = record.rev;
         if rev.main > compacted {
-            let first = Rev::new(compacted.max(Revision::INITIAL).next(), 0);
+            let first_after = |revision: Revision| Rev::new(self.gaps.next_written(revision.next()), 0);
             let follows = match self.last {
-                None => rev == first,
-                Some(last) => rev == Rev::new(last.main, last.sub + 1) || rev == Rev::new(last.main.next(), 0),
+                None => rev == first_after(compacted.max(Revision::INITIAL)),
+                Some(last) => rev == Rev::new(last.main, last.sub + 1) || rev == first_after(last.main),
             };
             if !follows {
                 return Err(self.input.reject(offset, format!("a change before revision {rev} is missing")));
@@ -359,10 +388,8 @@ impl DatabaseFile {
                 let compacted = imported.compacted();
                 let revision = self.newest.max(compacted).max(Revision::INITIAL);
                 let compacting = imported.scheduled > imported.finished;
-                Ok((
-                    SnapshotMeta::foreign(revision, compacted, compacting, self.records, &imported.changes),
-                    self.sha256,
-                ))
+                let meta = SnapshotMeta::foreign(revision, compacted, compacting, self.records, &imported.changes);
+                Ok((meta.with_gaps(self.gaps), self.sha256))
             }
         }
     }

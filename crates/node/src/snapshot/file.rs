@@ -7,6 +7,7 @@ use crate::common::error::{Context, Error};
 use crate::env::Env;
 use crate::released::snapshot::{BlockFile, SNAPSHOT_MAGIC};
 use crate::snapshot::error::SnapshotError;
+use bytes::Bytes;
 use quorate_core::{Record, Revision};
 use quorate_crypto::{Keyring, Sha256};
 use quorate_storage::{Installer, SnapshotMeta};
@@ -82,6 +83,15 @@ pub fn snapshot_status_with(
     match opened.checked()? {
         SnapshotFile::Blocks(file) => file.status(progress),
         SnapshotFile::Database(file) => file.status(progress),
+    }
+}
+
+/// The [header](crate::archive::BaseExport::header) of a snapshot that Quorate saved. `None` for etcd's snapshots, and for
+/// a file that cannot be read. Checks nothing else. Blocks on disk I/O.
+pub fn snapshot_header(disk: &dyn Disk, path: &Path, keyring: Option<&Keyring>) -> Option<Bytes> {
+    match Opened::open(disk, path, keyring, HashCheck::Skipped).ok()? {
+        Opened::Database(scan) => scan.header(),
+        Opened::Blocks(_) => None,
     }
 }
 

@@ -29,7 +29,7 @@ pub(crate) use etcd::member_json;
 pub use etcd_tail::check_etcd_database;
 pub use etcd_wal::EtcdRestoreLog;
 pub(crate) use file::{HashCheck, Opened, SnapshotFile};
-pub use file::{SnapshotStatus, snapshot_status, snapshot_status_with};
+pub use file::{SnapshotStatus, snapshot_header, snapshot_status, snapshot_status_with};
 pub use hashed::HashedSnapshot;
 pub use reader::SnapshotReader;
 pub use replica::ReplicaSnapshot;

@@ -303,9 +303,14 @@ impl Replay {
         self.write_back()?;
         let state = self.target.store.export().meta().encode();
         if revision_bump > 0 {
-            self.target.store.bump_revision(revision_bump)?;
+            self.target.store.bump_revision(restore::offline_bump(revision_bump))?;
         }
         Ok(Sha256::new().chain_update(origin).chain_update(state).finalize().into())
+    }
+
+    /// See [`restore::defer_bump`].
+    pub(crate) fn defer_bump(&self, revision_bump: u64) -> Result<(), Error> {
+        restore::defer_bump(&self.target.store, revision_bump)
     }
 
     pub(crate) async fn finish_with_replicas(
@@ -318,6 +323,7 @@ impl Replay {
         let content = self.complete(origin, revision_bump)?;
         let cluster_id = identity::restored_cluster_id(self.members_id, &content, revision_bump);
         self.original.record_restore(&self.target.store, revision, cluster_id)?;
+        self.defer_bump(revision_bump)?;
         restore::finish(&self.config, &self.env, &self.target, cluster_id, self.member, replicas).await
     }
 }

@@ -30,6 +30,7 @@ pub(super) const NO_WAL: &str = "/dev/null";
 /// Streams a snapshot file of a stopped member's replica. No member can start on the directory until this is dropped.
 pub struct ReplicaSnapshot {
     reader: HashedSnapshot,
+    header: Bytes,
     revision: Revision,
     last: LogId,
     /// Those of the data directory and of a separate WAL directory.
@@ -69,8 +70,22 @@ impl ReplicaSnapshot {
         if replica.id.kind().may_be_catalog_only() {
             reject_catalog_only(&store, identity.member_id).context(context())?;
         }
-        let reader = SnapshotReader::new(store.export(), &|| false).context(context())?;
-        Ok(Self { reader: HashedSnapshot::new(reader), revision: store.revision(), last, _locks: [lock, wal_lock] })
+        let export = store.export();
+        let header = export.meta().encode();
+        let reader = SnapshotReader::new(export, &|| false).context(context())?;
+        Ok(Self {
+            reader: HashedSnapshot::new(reader),
+            header,
+            revision: store.revision(),
+            last,
+            _locks: [lock, wal_lock],
+        })
+    }
+
+    /// As [`snapshot_header`](crate::snapshot_header).
+    #[doc(hidden)]
+    pub fn header(&self) -> &[u8] {
+        &self.header
     }
 
     /// The revision of the snapshot.

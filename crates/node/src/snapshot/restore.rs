@@ -8,6 +8,7 @@
 use crate::common::config::Config;
 use crate::common::error::{Context, Error};
 use crate::common::ids::ReplicaId;
+use crate::common::revision_clock::{BUMP_AT_START, first_term};
 use crate::data_dir::encryption::Ciphers;
 use crate::data_dir::identity::{self, configured_members, local_member, new_identity};
 use crate::data_dir::lock::lock_data_dir;
@@ -44,7 +45,7 @@ pub struct Restore {
     /// always verified.
     pub check_hash: bool,
     /// How many revisions to skip ahead of the snapshot. If nonzero, all earlier revisions count as compacted. See
-    /// also [`bump_to`](crate::bump_to).
+    /// also [`bump_to`](crate::bump_to) and [`BUMP_AT_START`].
     pub revision_bump: u64,
     /// The new member's name, directories, engine and initial cluster.
     pub config: Config,
@@ -137,11 +138,12 @@ pub async fn restore_as(
     let file = open_and_validate(env.as_ref(), &restore.snapshot, keyring, hash, &mut progress).await?;
     let target = create_store(config, env.as_ref(), keyring)?;
     let (installer, meta, sha256) = install(file, &target.store, &mut progress).await?;
-    let new = new_cluster(members.into_iter().map(|(id, (_, urls))| (id, urls)), restore.revision_bump)?;
+    let new = new_cluster(members.into_iter().map(|(id, (_, urls))| (id, urls)), offline_bump(restore.revision_bump))?;
     installer.finish_as_new(&meta, new)?;
     let cluster_id = identity::restored_cluster_id(members_id, &sha256, restore.revision_bump);
     let original = Original { declared, ..Original::new(meta.membership.clone()) };
     original.record_restore(&target.store, meta.revision, cluster_id)?;
+    defer_bump(&target.store, restore.revision_bump)?;
     Ok((finish(config, env, &target, cluster_id, me, &[]).await?, original.purpose(&target.store)?))
 }
 
@@ -207,6 +209,23 @@ pub(super) fn new_cluster(
     let nodes = members.map(|(id, peer_urls)| (id, MemberNode { peer_urls, ..MemberNode::default() })).collect();
     let membership = raft::first_membership(nodes, RESTORED_LOG_ID)?;
     Ok(NewCluster { applied: raft::applied_of(RESTORED_LOG_ID), membership, revision_bump })
+}
+
+/// The part of `revision_bump` that the restore itself applies.
+pub(super) fn offline_bump(revision_bump: u64) -> u64 {
+    // More could put the revision ahead of the leader's clock, where a second restore would reach it again.
+    if revision_bump == BUMP_AT_START { 1 } else { revision_bump }
+}
+
+/// Leaves the rest of `revision_bump` to the first leader. Call it once the store has its history.
+pub(super) fn defer_bump(store: &Store, revision_bump: u64) -> Result<(), Error> {
+    if revision_bump != BUMP_AT_START {
+        return Ok(());
+    }
+    let mut history = history::read(&store.membership()).map_err(Error::fatal)?;
+    history.awaits_bump = true;
+    store.expect_logged_bump();
+    raft::rewrite_membership(store, history::attach(&store.membership(), history).map_err(Error::fatal)?.into())
 }
 
 /// The start of a store whose membership is set later, or never.
@@ -279,6 +298,7 @@ impl Original {
         let mut history = history::read(&self.membership).map_err(Error::fatal)?;
         // The log starts again.
         history.terms.clear();
+        history.awaits_bump = false;
         let members = raft::addresses_of(&store.membership())?;
         let urls: Vec<_> = members.iter().flat_map(|member| &member.peer_urls).collect();
         history::record_members(&mut history, &urls);
@@ -315,7 +335,11 @@ pub(crate) async fn finish(
     let mut identity = new_identity(config, env.as_ref(), cluster_id, me, BTreeMap::new());
     identity.data_key = ciphers.as_ref().map(|ciphers| ciphers.data_key);
     identity.has_catalog = !store.catalog().is_empty();
-    create_logs(config, &identity, env, replicas).await?;
+    // A second restore of the same data has the same cluster ID, under which the term must not fall. The members need
+    // not agree on it.
+    let awaits_bump = history::read(&store.membership()).map_err(Error::fatal)?.awaits_bump;
+    let term = Term::new(if awaits_bump { first_term(0, env.wall_clock_ms()) } else { 0 }).max(RESTORED_LOG_ID.term);
+    create_logs(config, &identity, env, replicas, term).await?;
     // INVARIANT(identity-last): until this write, startup rejects the directory.
     identity::store_identity(config, env.as_ref(), &identity)?;
     Ok(Restored {
@@ -439,12 +463,13 @@ async fn hash_store(store: &Store, revision: Revision) -> Result<HashKv, Error> 
 }
 
 /// Creates empty logs that start after [`RESTORED_LOG_ID`], for the default keyspace and for `replicas`. Saves a vote
-/// in that term, so that the first leader uses a new one. They have no entries, and so nothing to encrypt.
+/// in `vote_term`, so that the first leader uses a new one. They have no entries, and so nothing to encrypt.
 async fn create_logs(
     config: &Config,
     identity: &identity::DataIdentity,
     env: &Arc<dyn Env>,
     replicas: &[u32],
+    vote_term: Term,
 ) -> Result<(), WalError> {
     let fatal = env.clone();
     let on_fatal = Arc::new(move |error: &WalError| fatal.fatal(&error.to_string()));
@@ -455,7 +480,7 @@ async fn create_logs(
         let log = wal.group(*id);
         let (completion, durable) = wal_completion();
         log.purge(term.get(), index)?;
-        log.save_vote(raft::vote_of(term, identity.member_id), completion)?;
+        log.save_vote(raft::vote_of(vote_term, identity.member_id), completion)?;
         votes.push(durable);
     }
     wal.close();

@@ -3,7 +3,9 @@
 //! The history is stored behind the Raft membership, so every snapshot, rebuild and backup carries it.
 
 use prost::{DecodeError, Message};
-use quorate_proto::fleet_v1::{Fork, History, LogPosition, Stamp, Standing, StoredHistory, TermMark, WriteRange};
+use quorate_proto::fleet_v1::{
+    Fork, ForkCause, History, LogPosition, Stamp, Standing, StoredHistory, TermMark, WriteRange,
+};
 use quorate_proto::peer::Membership;
 
 /// A replica that has missed more recoveries than this is a rival, even if it has no writes of its own.
@@ -27,8 +29,14 @@ pub(crate) fn attach(membership: &[u8], history: History) -> Result<Vec<u8>, Dec
 }
 
 pub(crate) fn of(standing: &Standing) -> &History {
-    static UNKNOWN: History =
-        History { root: 0, forks: Vec::new(), terms: Vec::new(), automatic_writes: None, retired_urls: Vec::new() };
+    static UNKNOWN: History = History {
+        root: 0,
+        forks: Vec::new(),
+        terms: Vec::new(),
+        automatic_writes: None,
+        retired_urls: Vec::new(),
+        awaits_bump: false,
+    };
     standing.history.as_ref().unwrap_or(&UNKNOWN)
 }
 
@@ -79,6 +87,15 @@ pub(crate) fn apply_stamp(history: &mut History, stamp: Stamp, mark: TermMark) {
     }
     for url in stamp.retired_urls {
         push_bounded(&mut history.retired_urls, url, RETIRED_URLS_MAX);
+    }
+}
+
+/// Records the bump that a restore has left to the first leader.
+pub(crate) fn record_bump(history: &mut History, revision: i64) {
+    history.awaits_bump = false;
+    let is_restore = |fork: &&mut Fork| matches!(fork.cause(), ForkCause::Restored | ForkCause::Copied);
+    if let Some(restore) = history.forks.iter_mut().rfind(is_restore) {
+        restore.start_revision = revision;
     }
 }
 

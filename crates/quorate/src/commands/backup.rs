@@ -223,7 +223,7 @@ impl RestoreArgs {
             .problems
             .iter()
             .try_for_each(|it| warn(format_args!("a keyspace or its last writes may be missing: {it}")))?;
-        print_restored(&restored.member, restored.purpose, &data_dir)
+        print_restored(&restored.member, restored.purpose, &data_dir, revision_bump)
     }
 }
 

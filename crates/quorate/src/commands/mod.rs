@@ -18,6 +18,7 @@ pub mod snapshot;
 mod snapshot_compression;
 mod snapshot_encoding;
 mod snapshot_offline;
+mod snapshot_scope;
 mod snapshot_sync;
 mod snapshot_url;
 pub mod ui;

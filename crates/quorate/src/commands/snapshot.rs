@@ -27,18 +27,16 @@ use quorate_client::{Client, Code};
 use quorate_crypto::Keyring;
 use quorate_os::files::{copy_owner, open_stream};
 use quorate_proto::etcdserverpb::*;
-use quorate_proto::quorate_v1::MemberReportRequest;
+use quorate_proto::quorate_v1::{MemberReportRequest, MemberReportResponse};
 use quorate_server::offline::{self, RestorePurpose, RestoreRequest, Restored};
 
 use super::revision_bump::BumpArgs;
 use super::snapshot_encoding::Encoder;
 use super::snapshot_offline::{self, DirectoryArgs};
+use super::snapshot_scope::{check_restore, check_saved, is_keyspace_selected};
 use super::snapshot_sync::SyncingWriter;
 use super::snapshot_url::{LocalSnapshot, Storage, create_parents};
 use crate::keys::KeyArgs;
-
-/// How long a save that has succeeded waits for the facts behind its warnings.
-const WARNINGS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How often a member that has sent nothing yet is asked whether it is still there.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
@@ -54,7 +52,8 @@ pub enum SnapshotCommand {
     #[command(
         override_usage = "quorate snapshot save [OPTIONS] <FILE>",
         after_help = "The snapshot is written to FILE.part and renamed when complete, so FILE is never \
-                      partial. It is encrypted only if this command is given a key.\n\nExamples:\n  quorate \
+                      partial. It holds one keyspace, so a cluster that has several needs --keyspace. A member that is \
+                      encrypted needs a key for the file.\n\nExamples:\n  quorate \
                       --endpoints 10.0.0.1:2379 snapshot save backup.db\n  quorate --keyspace team-a snapshot save \
                       team-a.db --data-dir /var/lib/quorate"
     )]
@@ -75,7 +74,8 @@ pub enum SnapshotCommand {
                       --initial-advertise-peer-urls and the same --initial-cluster. Then start each member with those \
                       options. Never start a restored member in the old cluster.\n\nUnlike etcdutl, this bumps the \
                       revision unless --bump-revision=0. Clients that saw writes made after the snapshot then get a \
-                      compaction error instead of silently missing new writes.\n\nExample:\n  quorate snapshot \
+                      compaction error instead of silently missing new writes. A snapshot of a cluster that had named keyspaces \
+                      does not hold them, and needs --keyspace default.\n\nExample:\n  quorate snapshot \
                       restore backup.db --name n1 --data-dir /var/lib/quorate --initial-cluster \
                       n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380 --initial-advertise-peer-urls \
                       http://10.0.0.1:2380"
@@ -109,6 +109,10 @@ pub struct SaveArgs {
     /// Compress the file with zstd
     #[arg(long)]
     compress: bool,
+
+    /// Save without a key although the member encrypts its data
+    #[arg(long, conflicts_with = "data_dir")]
+    allow_plaintext: bool,
 
     #[command(flatten)]
     directory: DirectoryArgs,
@@ -206,7 +210,13 @@ impl SnapshotCommand {
     /// Runs the command.
     pub async fn run(self, context: &Context) -> Result<(), CliError> {
         match self {
-            Self::Save(SaveArgs { file, compress, directory: DirectoryArgs { data_dir, wal_dir }, keys }) => {
+            Self::Save(SaveArgs {
+                file,
+                compress,
+                allow_plaintext,
+                directory: DirectoryArgs { data_dir, wal_dir },
+                keys,
+            }) => {
                 let path = file.path("snapshot save expects one argument")?;
                 if let Storage::File(target) = Storage::parse(path.clone())? {
                     keys.check_not_replaced_by(&target)?;
@@ -218,19 +228,19 @@ impl SnapshotCommand {
                     Some(data_dir) => {
                         snapshot_offline::save(path, data_dir, wal_dir, keyring.as_ref(), encoder, context).await
                     }
-                    None => save(path, encoder, context).await,
+                    None => save(path, encoder, allow_plaintext, context).await,
                 }
             }
             Self::Status(SnapshotArgs { file, keys }) => {
                 let file = file.path("snapshot status requires exactly one argument")?;
                 status(&LocalSnapshot::open(file).await?, keys.keyring()?.as_ref(), context)
             }
-            Self::Restore(args) => args.run().await,
+            Self::Restore(args) => args.run(context).await,
         }
     }
 }
 
-async fn save(path: PathBuf, encoder: Encoder, context: &Context) -> Result<(), CliError> {
+async fn save(path: PathBuf, encoder: Encoder, allow_plaintext: bool, context: &Context) -> Result<(), CliError> {
     let storage = Storage::parse(path.clone())?;
     let endpoints = context.endpoints().await?;
     if endpoints.len() > 1 && context.has_listed_endpoints() {
@@ -243,39 +253,36 @@ async fn save(path: PathBuf, encoder: Encoder, context: &Context) -> Result<(), 
         client = member_choice::up_to_date(&client).await.map_err(failed)?;
     }
     let patient_client = context.long_running_client(&client).await.map_err(failed)?;
-    let is_encrypted = matches!(encoder, Encoder::Encrypted(_));
+    let may_be_plaintext = allow_plaintext || matches!(encoder, Encoder::Encrypted(_));
+    let needs_report = !may_be_plaintext || !is_keyspace_selected(context);
+    let report = if needs_report { member_report(&client).await.map_err(failed)? } else { Default::default() };
+    if report.is_encrypted && !may_be_plaintext {
+        return Err(CliError::failed(
+            "the member encrypts its data, and this snapshot would be plaintext. Nothing was saved; encrypt it with \
+             --encryption-key-file or --encryption-key-command, or pass --allow-plaintext",
+        ));
+    }
     let version = write_snapshot(chunks(&patient_client, &client), &path, storage, encoder, context).await?;
-    if !version.is_empty() {
+    if let Some(version) = version.filter(|version| !version.is_empty()) {
         print_line(format_args!("Server version {version}"))?;
     }
-    // The snapshot is saved, so a member that has stopped responding costs only the warnings.
-    let _ = tokio::time::timeout(WARNINGS_TIMEOUT, print_warnings(&patient_client, is_encrypted)).await;
+    if report.has_named_keyspaces && !is_keyspace_selected(context) {
+        check_saved(&named_keyspaces(&client).await, context)?;
+    }
     Ok(())
 }
 
-/// Says how the saved file differs from what the cluster holds. etcd has no report, and needs no warning.
-async fn print_warnings(client: &Client, is_file_encrypted: bool) {
-    let Ok(report) = client.diagnostics().member_report(MemberReportRequest::default()).await else { return };
-    if report.is_encrypted && !is_file_encrypted {
-        eprintln!(
-            "warning: the cluster encrypts its data, but this snapshot is plaintext; to encrypt it, save it with \
-             --encryption-key-file"
-        );
-    }
-    if report.has_named_keyspaces
-        && let Some(keyspaces) = named_keyspaces(client).await
-    {
-        eprintln!(
-            "warning: this snapshot holds only the default keyspace and leaves out {keyspaces}; save each with \
-             --keyspace NAME, or back up the whole cluster with the server's --backup-url"
-        );
+/// etcd has no report, and neither encryption nor keyspaces.
+async fn member_report(client: &Client) -> Result<MemberReportResponse, quorate_client::Error> {
+    match client.diagnostics().member_report(MemberReportRequest::default()).await {
+        Err(error) if error.code() == Some(Code::Unimplemented) => Ok(MemberReportResponse::default()),
+        report => report,
     }
 }
 
-async fn named_keyspaces(client: &Client) -> Option<String> {
-    let Ok(keyspaces) = client.keyspace_list().await else { return Some("all named keyspaces".into()) };
-    let names: Vec<_> = keyspaces.iter().map(|it| it.name.as_str()).filter(|name| *name != "default").collect();
-    (!names.is_empty()).then(|| names.join(", "))
+async fn named_keyspaces(client: &Client) -> Vec<String> {
+    let Ok(keyspaces) = client.keyspace_list().await else { return vec!["all named keyspaces".into()] };
+    keyspaces.iter().map(|keyspace| keyspace.name.clone()).filter(|name| name != "default").collect()
 }
 
 /// The pieces of a snapshot file, the last of which is its SHA-256.
@@ -325,7 +332,7 @@ pub(super) async fn write_snapshot(
     storage: Storage,
     encoder: Encoder,
     context: &Context,
-) -> Result<String, CliError> {
+) -> Result<Option<String>, CliError> {
     if let Storage::File(file) = &storage {
         let file = if file == Path::new("-") { Path::new("/dev/stdout") } else { file };
         let failed = |error| format!("could not write {} ({error})", path.display());
@@ -334,7 +341,7 @@ pub(super) async fn write_snapshot(
             let saving = download(chunks, encoder, async |bytes| stream.write_all(bytes).map_err(failed));
             let saved = tokio::time::timeout(context.long_timeout(), saving).await;
             let saved = saved.unwrap_or_else(|_| Err("context deadline exceeded".to_owned()));
-            return saved.map(|_| String::new()).map_err(|message| CliError::new(Exit::Interrupted, message));
+            return saved.map(|_| None).map_err(|message| CliError::new(Exit::Interrupted, message));
         }
     }
     let limit = Limit { timeout: context.long_timeout(), signals: Signals::new()? };
@@ -347,7 +354,7 @@ pub(super) async fn write_snapshot(
     };
     let version = saved.map_err(|message| CliError::new(Exit::Interrupted, message))?;
     print_line(format_args!("Snapshot saved at {}", path.display()))?;
-    Ok(version)
+    Ok(Some(version))
 }
 
 /// What ends a save early.
@@ -474,13 +481,14 @@ fn status(file: &LocalSnapshot, keyring: Option<&Keyring>, context: &Context) ->
 }
 
 impl RestoreArgs {
-    async fn run(self) -> Result<(), CliError> {
+    async fn run(self, context: &Context) -> Result<(), CliError> {
         let Self { file, options } = self;
         let revision_bump = options.revision_bump()?;
         let flags = options.flags();
         let file = file.path("snapshot restore requires exactly one argument")?;
         let keyring = options.keys.keyring()?;
         let file = LocalSnapshot::open(file).await?;
+        check_restore(&offline::keyspaces_beside_file(&file.path, keyring.as_ref()), context)?;
         let snapshot = file.path.clone();
         let request = RestoreRequest { check_hash: !options.content.skip_hash_check, revision_bump, flags, snapshot };
         let mut signals = Signals::new()?;
@@ -495,19 +503,28 @@ impl RestoreArgs {
         };
         drop(progress);
         let (restored, purpose, data_dir) = restored?;
-        print_restored(&restored, purpose, &data_dir)
+        print_restored(&restored, purpose, &data_dir, revision_bump)
     }
 }
 
 /// Prints the outcome of a restore.
-pub(super) fn print_restored(restored: &Restored, purpose: RestorePurpose, data_dir: &Path) -> Result<(), CliError> {
+pub(super) fn print_restored(
+    restored: &Restored,
+    purpose: RestorePurpose,
+    data_dir: &Path,
+    revision_bump: u64,
+) -> Result<(), CliError> {
     print_line(format_args!(
         "Restored member {:x} of cluster {:x} in {}",
         restored.member_id.get(),
         restored.cluster_id.get(),
         data_dir.display()
     ))?;
-    print_line(format_args!("Revision {}, compacted {}", restored.revision, restored.compacted))?;
+    if revision_bump == offline::BUMP_AT_START {
+        print_line(format_args!("Revision {}, until the first leader advances it", restored.revision))?;
+    } else {
+        print_line(format_args!("Revision {}, compacted {}", restored.revision, restored.compacted))?;
+    }
     print_line(if purpose == RestorePurpose::Copy {
         "It is a copy, which runs independently of the original cluster"
     } else {

@@ -13,6 +13,7 @@ use quorate_server::offline::{self, ReplicaSnapshot};
 
 use super::snapshot::{Chunks, write_snapshot};
 use super::snapshot_encoding::Encoder;
+use super::snapshot_scope::check_saved;
 use super::snapshot_url::Storage;
 
 /// The options of `snapshot save` that select files instead of a running member.
@@ -46,8 +47,11 @@ pub(super) async fn save(
         snapshot.last_term(),
         snapshot.last_index()
     );
-    write_snapshot(chunks(snapshot), &path, storage, encoder, context).await?;
-    print_line(summary)
+    let left_out = offline::keyspaces_beside_replica(&snapshot).map_err(CliError::failed)?;
+    if write_snapshot(chunks(snapshot), &path, storage, encoder, context).await?.is_some() {
+        print_line(summary)?;
+    }
+    check_saved(&left_out, context)
 }
 
 fn chunks(snapshot: ReplicaSnapshot) -> Chunks<'static> {

@@ -951,7 +951,7 @@ pub const FLAGS: &[Flag] = &[
         "0",
         Integer,
         Unsafe,
-        "With --force-new-cluster, increase the revision by this amount and mark earlier revisions as compacted",
+        "With --force-new-cluster, increase the revision by this amount and compact the history; 0 follows the clock and keeps it",
     ),
     used(
         "force-new-cluster-on",

@@ -6,8 +6,9 @@ use super::new_data_dir::{CleanupGuard, NewDataDir};
 use super::owner::Owner;
 use crate::error::StartError;
 pub use quorate_core::Revision;
+use quorate_node::archive::keyspaces_in_base;
 use quorate_node::env::{Env, OsEnv};
-pub use quorate_node::{Defragmented, REVISION_BUMP, bump_amount, bump_to, revision_at};
+pub use quorate_node::{BUMP_AT_START, Defragmented, REVISION_BUMP, bump_amount, bump_to, revision_at};
 use quorate_node::{Error, Keyring};
 use std::ffi::OsString;
 use std::os::unix::fs::DirBuilderExt;
@@ -26,6 +27,7 @@ pub struct RestoreRequest {
     /// Whether the file must end with a valid SHA-256.
     pub check_hash: bool,
     /// The amount to add to the snapshot's revision. If it is not zero, all earlier revisions are marked as compacted.
+    /// For several members, use [`BUMP_AT_START`].
     pub revision_bump: u64,
     /// Server flags that set the member's identity and directories, such as `--name=n1`.
     pub flags: Vec<OsString>,
@@ -111,6 +113,23 @@ pub async fn restore_cluster_backup(
         _ => Error::Fatal(error.to_string()),
     })?;
     Ok((restored, new.keep()?))
+}
+
+/// The named keyspaces that existed beside the default one in this snapshot, which does not hold them. Empty if the file
+/// cannot be read, which a restore reports.
+#[doc(hidden)]
+pub fn keyspaces_beside_file(path: &Path, keyring: Option<&Keyring>) -> Vec<String> {
+    let header = quorate_node::snapshot_header(OsEnv::new().disk().as_ref(), path, keyring);
+    header.and_then(|header| keyspaces_in_base(&header).ok()).unwrap_or_default()
+}
+
+/// As [`keyspaces_beside_file`], for a snapshot that is yet to be saved.
+///
+/// # Errors
+/// [`Error::Fatal`] if the catalog cannot be decoded.
+#[doc(hidden)]
+pub fn keyspaces_beside_replica(snapshot: &ReplicaSnapshot) -> Result<Vec<String>, Error> {
+    keyspaces_in_base(snapshot.header())
 }
 
 /// Verifies a whole snapshot file and summarizes its contents. `progress` receives the bytes processed and the total.

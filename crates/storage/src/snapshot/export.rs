@@ -3,6 +3,7 @@
 use super::SnapshotMeta;
 use super::item::Items;
 use crate::compression::RawRecord;
+use crate::gaps::Gaps;
 use crate::low_priority::yield_if_due;
 use crate::receipts::Receipts;
 use crate::rows::Compressed;
@@ -67,6 +68,7 @@ impl Exporter {
         self.meta.records = 0;
         self.meta.times = RevisionTimes::default();
         self.meta.tables.leases.clear();
+        self.meta.tables.gaps = Gaps::default();
         self.meta.tables.receipts = Receipts::default();
         self.position.next = Rev::new(Revision::INITIAL.next(), 0);
     }
@@ -217,6 +219,7 @@ impl Store {
         };
         let (records, survivors) = view.generation().find_records(meta.compacted, meta.revision);
         meta.records = records;
+        meta.tables.gaps.forget_compacted(meta.compacted);
         let read_ahead = Vec::new().into_iter();
         Exporter { view, meta, position: ExportPosition::default(), read_ahead, survivors, sent: BTreeMap::new() }
     }

@@ -263,7 +263,8 @@ impl Installer {
         let mut after = meta.for_new_cluster(new)?;
         let own = self.store.generation().system.read().tables.clone();
         let versions = if own.versions.current.is_some() { own.versions } else { after.tables.versions };
-        after.tables = SystemTables { leases: after.tables.leases, auth: after.tables.auth, versions, ..own };
+        let SystemTables { leases, auth, gaps, .. } = after.tables;
+        after.tables = SystemTables { leases, auth, gaps, versions, ..own };
         after.tables.receipts = Receipts::default();
         let catalog = Arc::make_mut(&mut after.tables.catalog);
         catalog.extend(catalog_rows);
@@ -282,8 +283,9 @@ impl Installer {
     /// Validates the records against `meta`, and writes the remaining rows of the state that `after` describes.
     fn write_remaining(&mut self, meta: &SnapshotMeta, after: &SnapshotMeta) -> Result<Prepared> {
         let newest_revision = self.newest.map_or(Revision::INITIAL, |rev| rev.main);
-        let needs_newest = meta.revision > meta.compacted;
-        let revision_matches = newest_revision == meta.revision || newest_revision < meta.revision && !needs_newest;
+        let last_written = meta.tables.gaps.last_written(meta.revision);
+        let needs_newest = last_written > meta.compacted;
+        let revision_matches = newest_revision == last_written || newest_revision < last_written && !needs_newest;
         if self.records != meta.records || !revision_matches || meta.compacted > meta.revision {
             let what = format!(
                 "the snapshot has {} records up to revision {newest_revision}, but its header declares {} up to {}",
@@ -351,7 +353,7 @@ impl Installer {
         let mut newest = store.newest.lock();
         let mut state = GroupState { generation_next: persistence.state.generation_next, ..prepared.state.clone() };
         state.compression.set_enabled(persistence.state.compression.is_enabled, state.revision);
-        persistence.has_receipts |= prepared.generation.system.read().tables.receipts.is_enabled();
+        persistence.require_format(prepared.generation.system.read().tables.format());
         // The old generation is only freed after this write, so waiting for free space here would deadlock.
         let mut batch = Batch::reclaiming();
         let times = persistence.times.replace(&prepared.generation.times.lock(), store.group, &mut batch);

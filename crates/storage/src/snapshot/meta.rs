@@ -1,7 +1,9 @@
 //! A snapshot's header, and how it changes for a new cluster.
 
 use crate::codec::{Decoder, Encoder};
+use crate::gaps::Gaps;
 use crate::receipts::Receipts;
+use crate::rows::Format;
 use crate::system_tables::{SystemKey, SystemTables};
 use crate::times::RevisionTimes;
 use crate::{Applied, Result, StorageError, rows};
@@ -13,6 +15,8 @@ use std::sync::Arc;
 const META_VERSION: u32 = 1;
 /// The same encoding, with receipts among the rows.
 const META_VERSION_RECEIPTS: u32 = 2;
+/// The same encoding, with gaps among the rows.
+const META_VERSION_GAPS: u32 = 3;
 
 /// A snapshot's header: everything except the records.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -39,7 +43,11 @@ impl SnapshotMeta {
     /// Encodes the header, prefixed with a checksum and a version.
     pub fn encode(&self) -> Bytes {
         let mut out = Encoder::default();
-        out.u32(if self.tables.receipts.is_enabled() { META_VERSION_RECEIPTS } else { META_VERSION });
+        out.u32(match self.tables.format() {
+            Format::First | Format::Plain | Format::Compressed => META_VERSION,
+            Format::Receipts => META_VERSION_RECEIPTS,
+            Format::Jumps => META_VERSION_GAPS,
+        });
         out.u64(self.applied.term);
         out.u64(self.applied.index);
         out.i64(self.revision.get());
@@ -60,12 +68,8 @@ impl SnapshotMeta {
         let content = rows::open(b"snapshot", bytes)?;
         let bad = || rows::corrupt(b"snapshot", "the header cannot be decoded");
         let found = Decoder::new(content).u32().ok_or_else(bad)?;
-        if !(META_VERSION..=META_VERSION_RECEIPTS).contains(&found) {
-            return Err(StorageError::NewerFormat {
-                place: "snapshot".to_owned(),
-                found,
-                known: META_VERSION_RECEIPTS,
-            });
+        if !(META_VERSION..=META_VERSION_GAPS).contains(&found) {
+            return Err(StorageError::NewerFormat { place: "snapshot".to_owned(), found, known: META_VERSION_GAPS });
         }
         Self::parse(content).ok_or_else(bad)
     }
@@ -95,6 +99,21 @@ impl SnapshotMeta {
         let mut meta = Self { revision, compacted, compacting, records, ..Self::default() };
         changes.iter().for_each(|change| meta.tables.apply(change));
         meta
+    }
+
+    /// The jumps in the history.
+    #[doc(hidden)]
+    pub fn gaps(&self) -> &Gaps {
+        &self.tables.gaps
+    }
+
+    /// Adds the jumps in the history of [foreign](Self::foreign) data.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_gaps(mut self, gaps: Gaps) -> Self {
+        self.tables.gaps = gaps;
+        self.tables.gaps.forget_compacted(self.compacted);
+        self
     }
 
     /// The leases, by id.
@@ -198,6 +217,7 @@ impl SnapshotMeta {
         if new.revision_bump > 0 {
             after.revision = bumped(self.revision, new.revision_bump)?;
             after.compacted = after.revision;
+            after.tables.gaps = Gaps::default();
         }
         Ok(after)
     }

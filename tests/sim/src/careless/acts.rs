@@ -30,6 +30,7 @@ impl Run {
 
     fn force(&mut self, machine: usize) {
         self.note(format!("give m{machine} --force-new-cluster"));
+        self.cluster.machines[machine].options.force_new_cluster_reuses_revisions = true;
         let config = self.cluster.machines[machine].config_mut();
         config.force_new_cluster = true;
         config.force_new_cluster_bump = *self.random.pick(&[0, 1000]);

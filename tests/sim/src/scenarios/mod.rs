@@ -75,6 +75,7 @@ fn startup_resumes_when_the_log_disk_has_space_again() {
     machine.kill();
     // The flag appends an entry during startup, which needs a new segment at this size.
     machine.config_mut().force_new_cluster = true;
+    machine.options.force_new_cluster_reuses_revisions = true;
     machine.config_mut().wal_segment_bytes = 4 << 10;
     machine.disk.set_capacity(Some(machine.disk.used_bytes()));
     cluster.boot(0);

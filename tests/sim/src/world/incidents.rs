@@ -163,6 +163,8 @@ impl World {
         }
         self.log(format!("m{machine} forces a new cluster"));
         self.machines[machine].config_mut().force_new_cluster = true;
+        // The oracle needs consecutive revisions.
+        self.machines[machine].options.force_new_cluster_reuses_revisions = true;
         self.kill(machine, Duration::ZERO);
         self.interrupt_recovery(machine);
         self.run_for(QUIET);

@@ -248,6 +248,49 @@ async fn write_the_fixture() {
     tar(&["-czf", &fixture.to_string_lossy(), "--owner=0", "--group=0", "-C", &archive.path().to_string_lossy(), "."]);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_second_restore_of_several_members_reuses_no_revision_of_any_keyspace() {
+    let Some(archive) = Archive::new() else { return };
+    let mut cluster = Cluster::start(archive.spec(1)).await.unwrap();
+    connect(&cluster, "default").await.keyspace_create("a", KeyspaceOptions::new().replicas(1), None).await.unwrap();
+    archive.wait_for_keyspace("a", write(&cluster, "a", "original").await).await;
+    archive.wait_for(write(&cluster, "default", "original").await).await;
+    cluster.terminate(0).await;
+    let prepare = |cluster: &Cluster, member| {
+        let identity = cluster.identity_flags(member);
+        archive.run("restore", &identity.iter().map(String::as_str).collect::<Vec<_>>()).unwrap();
+    };
+    let mut seen = [0, 0];
+    for _ in 0..2 {
+        let restored = Cluster::start_on(ClusterSpec::new(2).with_fast_elections(), prepare).await.unwrap();
+        for (keyspace, seen) in ["default", "a"].into_iter().zip(&mut seen) {
+            let revision = write(&restored, keyspace, "restored").await;
+            assert!(revision > *seen, "{keyspace}: {revision} after {seen}");
+            *seen = revision;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_backup_of_several_restored_members_has_their_new_revisions() {
+    let Some(archive) = Archive::new() else { return };
+    let mut cluster = Cluster::start(archive.spec(1)).await.unwrap();
+    connect(&cluster, "default").await.keyspace_create("a", KeyspaceOptions::new(), None).await.unwrap();
+    archive.wait_for_keyspace("a", write(&cluster, "a", "original").await).await;
+    cluster.terminate(0).await;
+    let prepare = |cluster: &Cluster, member| {
+        let identity = cluster.identity_flags(member);
+        archive.run("restore", &identity.iter().map(String::as_str).collect::<Vec<_>>()).unwrap();
+    };
+    let next = Archive::new().unwrap();
+    let restored = Cluster::start_on(next.spec(2).with_fast_elections(), prepare).await.unwrap();
+    let written = [write(&restored, "default", "new").await, write(&restored, "a", "new").await];
+    next.wait_for(written[0]).await;
+    next.wait_for_keyspace("a", written[1]).await;
+    let again = next.restore(ClusterSpec::new(1), &[]).await;
+    assert_eq!([write(&again, "default", "x").await, write(&again, "a", "x").await], written.map(|last| last + 1));
+}
+
 mod slow {
     use super::*;
 
@@ -266,7 +309,8 @@ mod slow {
         let cli = archive.cli(&cluster);
         eventually("the warning", async || printed(&cli, "check health").contains("keyspace zoned has no backup"))
             .await;
-        let saved = printed(&cli, &format!("snapshot save {}/snapshot.db", archive.dir.path().display()));
+        let saved =
+            printed(&cli, &format!("snapshot save {}/snapshot.db --allow-plaintext", archive.dir.path().display()));
         assert!(saved.contains("leaves out locked, single, zoned;"), "{saved}");
         let early = archive.now(&cluster).await;
 
@@ -319,17 +363,14 @@ mod slow {
         // On one member, with the revision bump.
         let prepare = |cluster: &Cluster, member| {
             let identity = cluster.identity_flags(member);
-            let flags: Vec<_> = identity
-                .iter()
-                .map(String::as_str)
-                .chain([key.as_str(), "--revision-time=1767225600", "--skip-keyspace=zoned"])
-                .collect();
+            let flags: Vec<_> =
+                identity.iter().map(String::as_str).chain([key.as_str(), "--skip-keyspace=zoned"]).collect();
             archive.run("restore", &flags).unwrap();
         };
         let mut latest = Cluster::start_on(ClusterSpec::new(1).flag(&key), prepare).await.unwrap();
         assert_eq!(names(&latest).await, ["default", "late", "locked", "single"]);
         assert_eq!([read(&latest, "locked").await, read(&latest, "single").await], ["secret-late", "secret-again"]);
-        assert_eq!(write(&latest, "late", "new").await, 3_153_600_000_001);
+        assert!(write(&latest, "late", "new").await > REVISION_OF_2026);
         latest.kill9(0);
         latest.restart(0);
         assert_eq!(read(&latest, "late").await, "new");

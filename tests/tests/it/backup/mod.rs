@@ -28,6 +28,9 @@ use serde_json::Value;
 
 const LOST: &str = "this cluster is empty, and its backup holds an earlier one";
 
+/// The revision of a restore at the start of 2026.
+pub const REVISION_OF_2026: i64 = 3_153_600_000_000;
+
 struct Archive {
     quorate: Quorate,
     dir: tempfile::TempDir,

@@ -92,13 +92,17 @@ async fn a_restored_cluster_starts_a_timeline_that_succeeds_the_old_one() {
     cluster.terminate(0).await;
     std::fs::remove_dir_all(cluster.data_dir(0)).unwrap();
     let identity = cluster.identity_flags(0);
-    let flags: Vec<_> =
-        identity.iter().map(String::as_str).chain(["--to-revision=2", "--revision-time=1767225600"]).collect();
+    let flags: Vec<_> = identity.iter().map(String::as_str).chain(["--to-revision=2"]).collect();
     let restored = archive.run("restore", &flags).unwrap();
     assert!(restored.contains("to revision 2\n"), "{restored}");
-    assert!(restored.contains("Revision 3153600000000, compacted 3153600000000"), "{restored}");
     cluster.restart(0);
-    archive.wait_for(put(&cluster, "c", "new").await).await;
+    let written = put(&cluster, "c", "new").await;
+    let start = written - 1;
+    assert!(
+        start > REVISION_OF_2026 && restored.contains(&format!("Revision {start}, compacted {start}")),
+        "{restored}"
+    );
+    archive.wait_for(written).await;
 
     assert_eq!(archive.timelines().len(), 2);
     assert_eq!(keys(&archive.restore(ClusterSpec::new(1), &[]).await, 0).await, keys(&cluster, 0).await);

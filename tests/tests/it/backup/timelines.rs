@@ -223,13 +223,14 @@ mod slow {
         archive.wait_for(put(&cluster, "k", "first").await).await;
         cluster.terminate(0).await;
         cluster.restart_with(0, &["--force-new-cluster"]);
-        archive.wait_for(put(&cluster, "k", "recovered").await).await;
+        let first = put(&cluster, "k", "recovered").await;
+        archive.wait_for(first).await;
         let [_, recovered] = archive.two_timelines().await;
         revert_a_write(&archive, &mut cluster, "default").await;
-        archive.wait_for(5).await;
+        archive.wait_for(first + 2).await;
         assert!(archive.rejected_restore(&[]).contains(ASKS));
         archive.retire_to_end_warning(&cluster, &recovered, DIVERGED).await;
-        assert!(archive.restore_report(&[]).contains("to revision 5\n"));
+        assert!(archive.restore_report(&[]).contains(&format!("to revision {}\n", first + 2)));
     }
 
     #[tokio::test(flavor = "multi_thread")]

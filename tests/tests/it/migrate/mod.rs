@@ -7,7 +7,7 @@ use quorate_testkit::Signal;
 
 use self::harness::*;
 
-mod harness;
+pub mod harness;
 mod keyspace;
 mod nightly;
 

@@ -50,7 +50,7 @@ async fn a_learner_forwards_the_default_keyspace_and_stores_it_only_once_it_is_p
         quorate.run(&common.into_iter().chain(arguments.split(' ')).collect::<Vec<_>>())
     };
     let snapshot = cluster.dir().join("snapshot.db");
-    run(&format!("snapshot save {}", snapshot.display())).expect("a snapshot");
+    run(&format!("snapshot save {} --keyspace default", snapshot.display())).expect("a snapshot");
     assert!(contains_secret(&snapshot));
     run("keyspace update a --open").expect("an open keyspace");
     run("user add root:pw").and_then(|_| run("auth enable")).expect("authentication");

@@ -56,7 +56,7 @@ impl Production {
     fn start_member(&mut self, number: usize) {
         let command =
             recipe("disaster").replace("n1", &format!("n{number}")).replace("0.0.1:", &format!("0.0.{number}:"));
-        let (_, flags) = command.split_once("1000000000").unwrap();
+        let (_, flags) = command.split_once("--force-new-cluster").unwrap();
         self.start_with(number, &format!("quorate server{flags}"));
     }
 
@@ -146,12 +146,13 @@ fn the_old_members_return_after_a_recovery_and_after_a_restore() {
     cluster.eventually(1, "test $(quorate keyspace list | grep -c healthy) = 2");
     cluster.assert_serves(3, "team-a");
 
-    cluster.eventually(1, "quorate snapshot save before.db");
+    cluster.eventually(1, "quorate snapshot save before.db --keyspace default");
     cluster.eventually(1, "quorate put only old");
     [2, 3].into_iter().for_each(|number| drop(cluster.eventually(number, "quorate put synced x")));
     (1..=3).for_each(|number| cluster.site.stop(number, Signal::KILL));
     let restore = "rm -r /var/lib/quorate\nquorate snapshot restore before.db --name n1 --data-dir /var/lib/quorate \
-         --initial-cluster n1=https://10.0.0.1:2380 --initial-advertise-peer-urls https://10.0.0.1:2380";
+         --initial-cluster n1=https://10.0.0.1:2380 --initial-advertise-peer-urls https://10.0.0.1:2380 \
+         --keyspace default";
     cluster.site.run(&cluster.script(1, restore));
     cluster.start_member(1);
     cluster.eventually(1, "quorate put only restored");

@@ -17,7 +17,7 @@ use quorate_tests::quorate::Quorate;
 use quorate_tests::tools::{Etcdctl, scratch_dir};
 use tokio::task::JoinHandle;
 
-/// The default revision bump of a restore to several members.
+/// Less than the default revision bump.
 const BUMP: i64 = 1_000_000_000;
 
 /// Writes until stopped and counts the acknowledged puts.
@@ -117,8 +117,7 @@ async fn saved_under_load_and_restored_to_clusters_of_one_three_and_five() {
     // Every restore of this file must have the same hash.
     let mut hashes = Vec::new();
     for nodes in [1, 3, 5] {
-        let flags: &[&str] = if nodes == 1 { &["--bump-revision=1000000000", "--mark-compacted"] } else { &[] };
-        let restored = restore(&quorate, nodes, &file, flags).await;
+        let restored = restore(&quorate, nodes, &file, &["--bump-revision=1000000000", "--mark-compacted"]).await;
         let client = restored.client(0);
         let (revision, kv) = client.get("before/7", false).await.expect("a read");
         assert_eq!(kv.map(|kv| kv.value), Some(bytes("old")), "{nodes} members");
@@ -274,8 +273,7 @@ async fn a_watch_from_beyond_the_snapshot_gets_a_compaction_error() {
     assert!(second.client(0).get("a", false).await.expect("a read").0 > seen);
     let seen = second.client(0).put("a", "after the second restore").await.expect("a put");
     drop((restored, second));
-    let now = std::time::UNIX_EPOCH.elapsed().expect("the time").as_secs() + 1;
-    let third = restore(&quorate, 3, &file, &[&format!("--revision-time={now}")]).await;
+    let third = restore(&quorate, 3, &file, &[]).await;
     assert!(third.client(0).get("a", false).await.expect("a read").0 > seen);
     third.assert_replicas_equal().await;
 }

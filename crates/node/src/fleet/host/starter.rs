@@ -153,6 +153,7 @@ impl Starter {
             nodes: [(me, MemberNode { replica: recovery.replica_id, ..MemberNode::default() })].into(),
             catalog: None,
             revision_bump: bump_for(recovery, revision),
+            keeps_history: false,
             archived,
         };
         timeline.begin_offline(log, store).await

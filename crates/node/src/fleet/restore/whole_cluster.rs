@@ -121,6 +121,7 @@ impl ClusterReplay {
         if is_set_up {
             replay.clear_alarms();
             self.digests.extend(replay.complete(b"", self.revision_bump)?);
+            replay.defer_bump(self.revision_bump)?;
             self.edit(|edit| {
                 edit.put(&record);
                 Ok(())

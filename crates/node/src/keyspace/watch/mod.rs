@@ -82,6 +82,11 @@ pub trait History: Send + Sync + 'static {
     /// checking it after a scan shows whether the scan was complete.
     fn compacted(&self) -> Revision;
 
+    /// The revisions before and after each jump that a forced recovery made without compacting the history.
+    fn jumps(&self) -> Vec<(Revision, Revision)> {
+        Vec::new()
+    }
+
     /// Visits all records of the revisions `from..=to`, in order, until `visit` breaks.
     ///
     /// # Errors

@@ -386,6 +386,7 @@ impl WatchStream {
     /// Reads one chunk of history for all lagging watchers, and makes those that have caught up live.
     fn catch_up(&mut self) -> Result<(), Error> {
         self.cancel_compacted();
+        self.cancel_skipped();
         let Some((from, _)) = self.behind.first().copied() else { return Ok(()) };
         let chunk = match self.read_chunk(from, self.hub.published()) {
             // A compaction raced with the read. The next step cancels the watchers that it overtook.
@@ -432,10 +433,24 @@ impl WatchStream {
     fn cancel_compacted(&mut self) {
         let compact_revision = self.hub.history.compacted();
         while let Some((_, watch_id)) = self.behind.first().copied().filter(|(next, _)| *next < compact_revision) {
-            self.remove(watch_id);
-            self.await_cancel_request(watch_id);
-            self.emit(WatchMessage::Canceled { watch_id, revision: Revision::ZERO, compact_revision });
+            self.cancel_before(watch_id, compact_revision);
         }
+    }
+
+    /// Cancels the watchers that resume after a revision which a recovery has skipped. Their clients have seen writes
+    /// that are lost, and must read their keys again.
+    fn cancel_skipped(&mut self) {
+        for (from, to) in self.hub.history.jumps() {
+            let later = self.behind.range((from.next().next(), i64::MIN)..);
+            let skipped: Vec<_> = later.take_while(|(next, _)| *next < to).map(|(_, watch_id)| *watch_id).collect();
+            skipped.into_iter().for_each(|watch_id| self.cancel_before(watch_id, to));
+        }
+    }
+
+    fn cancel_before(&mut self, watch_id: i64, compact_revision: Revision) {
+        self.remove(watch_id);
+        self.await_cancel_request(watch_id);
+        self.emit(WatchMessage::Canceled { watch_id, revision: Revision::ZERO, compact_revision });
     }
 
     /// Cancels a watcher that cannot be sent `revision`.

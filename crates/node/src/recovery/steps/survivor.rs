@@ -149,6 +149,7 @@ impl Participant {
             nodes,
             catalog: Some(continue_catalog(newer, order.next_id, env.random_u64())),
             revision_bump: order.revision_bump,
+            keeps_history: false,
             archived,
         };
         raft.begin_timeline(timeline).await?;

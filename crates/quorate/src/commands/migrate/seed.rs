@@ -136,8 +136,8 @@ impl SeedOptions {
         for (name, peer_url) in members.into_iter().filter(|(name, _)| *name != self.name) {
             print_line(format_args!(
                 "Copy the snapshot to {name}, restore it and start that member likewise:\n  quorate snapshot restore \
-                 {} --bump-revision=0 --name={name} --data-dir=DIR --initial-cluster={} --initial-cluster-token={} \
-                 --initial-advertise-peer-urls={peer_url}\n",
+                 {} --keyspace=default --bump-revision=0 --name={name} --data-dir=DIR --initial-cluster={} \
+                 --initial-cluster-token={} --initial-advertise-peer-urls={peer_url}\n",
                 self.snapshot_file.display(),
                 self.initial_cluster,
                 self.initial_cluster_token,

@@ -18,10 +18,6 @@
     state: directory
   register: quorate_staging
 
-- name: Note the time, from which the new revision is derived
-  ansible.builtin.set_fact:
-    quorate_restore_time: "{{ now().timestamp() | int }}"
-
 - name: Replace the data
   block:
     - name: Upload the snapshot
@@ -49,12 +45,13 @@
       vars:
         command: [unpack, "{{ quorate_staging.path }}/backup", "{{ quorate_staging.path }}/snapshot.db"]
         existing: "{{ quorate_members | map('extract', hostvars, ['quorate_stored', 'stdout_lines']) | flatten | select | unique | list }}"
+      register: quorate_unpacked
       changed_when: true
 
     # The random token gives the cluster a new ID.
     - name: Restore the snapshot into the staging directory
       ansible.builtin.command:
-        argv: "{{ command + quorate_key_options }}"
+        argv: "{{ command + quorate_unpacked.stdout_lines + quorate_key_options }}"
       vars:
         command:
           - "{{ quorate_binary }}"
@@ -67,7 +64,6 @@
           - --initial-advertise-peer-urls={{ quorate_peer_urls[inventory_hostname] }}
           - --initial-cluster={{ quorate_peer_urls.items() | map('join', '=') | join(',') }}
           - --initial-cluster-token={{ hostvars[quorate_members[0]].quorate_staging.path | basename }}
-          - --revision-time={{ hostvars[quorate_members[0]].quorate_restore_time }}
       changed_when: true
 
     - name: Give the restored data to the service user
