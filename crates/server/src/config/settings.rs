@@ -69,7 +69,7 @@ impl Settings {
         if let Some(path) = config_file(&given, &env) {
             let mut settings = Self::read_file(&path)?;
             let variables =
-                env.iter().cloned().filter(|(_, value)| !value.is_empty()).filter_map(|(variable, value)| {
+                env.iter().filter(|(_, value)| !value.is_empty()).cloned().filter_map(|(variable, value)| {
                     let (name, source) = flag_of_variable(&variable)?;
                     Some(Given { flag: flags::find(&name)?, value, source, written_as: variable })
                 });
