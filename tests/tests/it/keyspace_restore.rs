@@ -200,7 +200,8 @@ async fn bad_input_leaves_no_keyspace_and_no_files() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_interrupted_upload_is_deleted() {
-    let Some((mut cluster, cli)) = start_in_zones(&["us", "eu"]).await else { return };
+    // The third member keeps the quorum, so that the receiver's death is the only fault.
+    let Some((mut cluster, cli)) = start_in_zones(&["us", "eu", "us"]).await else { return };
     let snapshot = large_snapshot(&cluster, &cli).await;
     let admin = connect(&cluster, 0, "default").await;
 

@@ -158,8 +158,9 @@ async fn a_forced_member_is_migrated_with_its_history() {
     let Some(target) = Cluster::start(ClusterSpec::new(1)).await else { return };
     let revision = put(&source, "forced").await;
     let migrate = Migrate::between(&source.endpoints(), &target.endpoints(), target.dir());
-    migrate.expect(&["--keyspace=a", "--cutover"], 0, "Cutover complete");
     let target = cli(&target, 0);
+    target.run("keyspace create a");
+    migrate.expect(&["--keyspace=a", "--cutover"], 0, "Cutover complete");
     assert_eq!(target.json("--keyspace a get k")["kvs"][0]["mod_revision"], revision);
     assert_eq!(target.run(&format!("--keyspace a get k --rev {KEPT}")), "k\nkept\n");
 }

@@ -27,7 +27,8 @@ fn a_member_is_chosen_although_others_are_down() {
     site.cluster.process(0).kill();
     site.cluster.process(1).kill();
     site.cluster.process(2).wait_until("a snapshot without a quorum", || {
-        let output = site.run("snapshot save last.db --command-timeout=1s");
+        // The member first waits an election timeout for another replica to confirm the caller.
+        let output = site.run("snapshot save last.db --command-timeout=6s");
         let warning = format!("using {}, which may lack recent writes", site.cluster.endpoint(2));
         output.status.success() && String::from_utf8_lossy(&output.stderr).contains(&warning)
     });

@@ -117,15 +117,13 @@ async fn keep_alive_responses_are_ordered_and_an_unknown_lease_has_zero_ttl() {
     server.server.shutdown().await;
 }
 
-/// Enabling authentication does not end existing keep-alives or watchers, but new ones need a user.
 #[tokio::test]
-async fn open_streams_survive_enabling_authentication() {
+async fn enabling_authentication_ends_the_streams_without_a_user() {
     let server = start(&[]).await;
     let mut lease = server.lease().await;
     lease.lease_grant(pb::LeaseGrantRequest { ttl: 60, id: 5 }).await.unwrap();
     let (renewals, requests) = mpsc::channel(4);
-    let renew = || async { renewals.send(pb::LeaseKeepAliveRequest { id: 5 }).await.unwrap() };
-    renew().await;
+    renewals.send(pb::LeaseKeepAliveRequest { id: 5 }).await.unwrap();
     let mut renewed = lease.lease_keep_alive(ReceiverStream::new(requests)).await.unwrap().into_inner();
     assert_eq!(renewed.message().await.unwrap().unwrap().ttl, 60);
     let mut watch = Watch::open(&server).await;
@@ -138,22 +136,17 @@ async fn open_streams_survive_enabling_authentication() {
     auth.user_grant_role(pb::AuthUserGrantRoleRequest { user: root(), role: root() }).await.unwrap();
     auth.auth_enable(pb::AuthEnableRequest {}).await.unwrap();
 
-    renew().await;
-    assert_eq!(renewed.message().await.unwrap().unwrap().ttl, 60);
+    let ended = "14 quorate: the caller's rights have changed; log in again";
+    assert_eq!(outcome(renewed.message().await), ended);
+    assert_eq!(outcome(watch.responses.message().await), ended);
     let requests = tokio_stream::iter([pb::LeaseKeepAliveRequest { id: 5 }]);
     let anonymous = match lease.lease_keep_alive(requests).await {
         Ok(responses) => responses.into_inner().message().await,
         Err(failure) => Err(failure),
     };
     assert_eq!(outcome(anonymous), "3 etcdserver: user name is empty");
-    let rejected = watch.create(key("b")).await;
+    let rejected = Watch::open(&server).await.create(key("b")).await;
     assert!(rejected.canceled && rejected.cancel_reason.contains("user name is empty"), "{rejected:?}");
-    let request = pb::AuthenticateRequest { name: root(), password: "x".into() };
-    let token = auth.authenticate(request).await.unwrap().into_inner().token;
-    let mut put = Request::new(pb::PutRequest { key: "a".into(), ..Default::default() });
-    put.metadata_mut().insert("token", token.parse().unwrap());
-    server.kv().await.put(put).await.unwrap();
-    assert_eq!(watch.next().await.events.len(), 1);
     server.server.shutdown().await;
 }
 
