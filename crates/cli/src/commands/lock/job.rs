@@ -5,34 +5,40 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::process::ExitStatus;
+use std::os::unix::process::ExitStatusExt as _;
+use std::process::{Command, ExitStatus};
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process};
-use tokio::process::Child;
+use rustix::process::{Pid, Signal, WaitOptions, kill_process};
+use tokio::signal::unix::{self, SignalKind};
 use tokio::time::{sleep, timeout};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The only child of this process, and its descendants.
 pub struct Job {
-    child: Child,
+    command_id: u32,
+    /// The command's status, once it has exited. Its ID may then be another process's.
+    status: Option<ExitStatus>,
+    child_exits: unix::Signal,
     /// The IDs of the processes to wait for. Empty until the first signal, so a command may leave a daemon behind.
     running: BTreeSet<u32>,
 }
 
 impl Job {
-    pub fn new(child: Child) -> Self {
-        Job { child, running: BTreeSet::new() }
+    pub fn start(command: &mut Command) -> io::Result<Self> {
+        // Otherwise a process would escape when its parent exits, like a worker that a script starts with `&`.
+        quorate_os::adopt_orphans();
+        let child_exits = unix::signal(SignalKind::child())?;
+        let command_id = command.spawn()?.id();
+        Ok(Job { command_id, status: None, child_exits, running: BTreeSet::new() })
     }
 
     /// Sends `signal` to every process that runs now.
     pub fn signal(&mut self, signal: Signal) {
-        // Otherwise a process that is started just before its parent dies would escape.
-        quorate_os::adopt_orphans();
         self.refresh();
         // The command comes first, so that a script does not go on to its next step.
-        let command = self.child.id();
+        let command = self.status.is_none().then_some(self.command_id);
         let others = self.running.iter().copied().filter(|id| Some(*id) != command);
         for pid in command.into_iter().chain(others).filter_map(|id| Pid::from_raw(id.cast_signed())) {
             // It has just exited, or it belongs to another user and `wait` goes on waiting for it.
@@ -41,12 +47,27 @@ impl Job {
     }
 
     /// Waits for the command and, after a signal, for its descendants too. Cancel-safe.
-    pub async fn wait(&mut self) -> io::Result<ExitStatus> {
-        while !self.running.is_empty() {
-            sleep(POLL_INTERVAL).await;
-            self.refresh();
+    pub async fn wait(&mut self) -> ExitStatus {
+        loop {
+            self.reap();
+            if !self.running.is_empty() {
+                sleep(POLL_INTERVAL).await;
+                self.refresh();
+            } else if let Some(status) = self.status {
+                return status;
+            } else {
+                self.child_exits.recv().await;
+            }
         }
-        self.child.wait().await
+    }
+
+    /// Collects the children that have exited. The adopted ones would pile up as zombies.
+    fn reap(&mut self) {
+        while let Ok(Some((pid, status))) = rustix::process::wait(WaitOptions::NOHANG) {
+            if pid.as_raw_nonzero().get().cast_unsigned() == self.command_id {
+                self.status.get_or_insert(ExitStatus::from_raw(status.as_raw()));
+            }
+        }
     }
 
     /// Sends SIGKILL until no process is left.

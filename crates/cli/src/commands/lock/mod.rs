@@ -7,7 +7,7 @@ mod job;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt as _;
 use std::pin::pin;
-use std::process::{ExitStatus, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use clap::Args;
@@ -15,7 +15,6 @@ use quorate_client::{Client, Error, LockGuard, Session, Txn};
 use quorate_proto::etcdserverpb::RangeRequest;
 use rustix::process::{Signal, getpgrp};
 use rustix::termios::tcgetpgrp;
-use tokio::process::Command;
 use tokio::signal::unix::SignalKind;
 use tokio::time::timeout;
 
@@ -108,13 +107,13 @@ impl LockArgs {
 
 /// Starts the command without standard input.
 fn start(program: &OsString, arguments: &[OsString], lock: &LockGuard) -> Result<Job, CliError> {
-    let child = Command::new(program)
+    let mut command = Command::new(program);
+    command
         .args(arguments)
         .env("ETCD_LOCK_KEY", std::ffi::OsStr::from_bytes(lock.key()))
         .env("ETCD_LOCK_REV", lock.token().to_string())
-        .stdin(Stdio::null())
-        .spawn();
-    child.map(Job::new).map_err(|error| match error.kind() {
+        .stdin(Stdio::null());
+    Job::start(&mut command).map_err(|error| match error.kind() {
         std::io::ErrorKind::NotFound => {
             CliError::failed(format!("exec: {}: executable file not found in $PATH", quote(&bytes(program))))
         }
@@ -129,7 +128,7 @@ async fn supervise(mut job: Job, lock: &LockGuard, signals: &mut Signals) -> Res
         tokio::select! {
             biased;
             cause = &mut lost => return Err(stop(job, &cause).await),
-            status = job.wait() => return status.map_err(|error| CliError::failed(format!("exec: {error}"))),
+            status = job.wait() => return Ok(status),
             kind = signals.next_kind() => {
                 // Ctrl-C has reached the command too, and many programs abandon their cleanup at a second signal.
                 if kind != SignalKind::interrupt() || !is_in_foreground() {
