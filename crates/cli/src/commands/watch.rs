@@ -251,6 +251,8 @@ struct Watcher {
     progress_requests: mpsc::Receiver<()>,
     /// Consecutive retryable auth rejections.
     auth_retries: u32,
+    /// The cluster whose revisions the start revision counts.
+    cluster_id: Option<u64>,
 }
 
 /// Why a watch stream ended.
@@ -272,7 +274,15 @@ impl Watcher {
         command: Vec<OsString>,
         progress_requests: mpsc::Receiver<()>,
     ) -> Self {
-        Watcher { context: context.clone(), client, request, command, progress_requests, auth_retries: 0 }
+        Watcher {
+            context: context.clone(),
+            client,
+            request,
+            command,
+            progress_requests,
+            auth_retries: 0,
+            cluster_id: None,
+        }
     }
 
     async fn run(mut self) -> Result<(), CliError> {
@@ -364,6 +374,12 @@ impl Watcher {
             return Ok(true);
         }
         if response.created {
+            // A proxy may leave the ID out.
+            let cluster_id = response.header.map(|header| header.cluster_id).filter(|id| *id != 0);
+            if cluster_id.is_some_and(|id| *self.cluster_id.get_or_insert(id) != id) {
+                let message = "watch was canceled: the cluster or keyspace has been replaced; read the keys again";
+                return Err(CliError::new(Exit::Interrupted, message));
+            }
             // Pin the start revision, so that a reconnect does not skip events.
             if self.request.start_revision == 0 {
                 self.request.start_revision = revision + 1;

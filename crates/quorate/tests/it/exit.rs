@@ -65,6 +65,35 @@ fn losing_a_lock_kills_a_subprocess_that_ignores_sigterm() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+fn losing_a_lock_stops_a_worker_whose_parent_has_exited() {
+    let server = Etcd::start(&quorate_server());
+    let script = "( (sleep 100; echo survived) & ); echo $ETCD_LOCK_KEY; sleep 100";
+    let (holder, key) = hold(&server, &["lock", "l", "--ttl=600", "--", "sh", "-c", script]);
+    run(&server, &["del", &key]);
+    assert_eq!(assert_fails(holder, "so the command was stopped"), "");
+}
+
+#[test]
+fn a_watch_does_not_resume_in_a_new_keyspace_of_the_same_name() {
+    let server = Etcd::start(&quorate_server());
+    run(&server, &["keyspace", "create", "a"]);
+    run(&server, &["--keyspace=a", "put", "k", "old"]);
+    let (watcher, _) = hold(&server, &["--keyspace=a", "watch", "k", "--rev=1", "-w=json"]);
+    let signal =
+        |name: &str| assert!(Command::new("kill").args([name, &watcher.id().to_string()]).status().unwrap().success());
+    // Otherwise it could find no keyspace at all, and fail for that.
+    signal("-STOP");
+    run(&server, &["keyspace", "delete", "a", "--yes"]);
+    run(&server, &["keyspace", "create", "a"]);
+    signal("-CONT");
+
+    let output = watcher.wait_with_output().unwrap();
+    assert_eq!(output.status.code(), Some(5), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("has been replaced"), "{output:?}");
+}
+
+#[test]
 fn a_lock_that_is_lost_as_its_command_ends_is_a_failure() {
     let server = Etcd::start(&quorate_server());
     let script = r#"echo; exec "$0" --endpoints "$1" --command-timeout=60s del "$ETCD_LOCK_KEY""#;
