@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use quorate_proto::quorate_v1::KeyspaceDeleteRequest;
+use quorate_testkit::Server;
 use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
 use quorate_tests::chaos::production;
 use quorate_tests::client::{Client, Target};
@@ -13,6 +14,7 @@ use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::engines::Engines;
 use quorate_tests::pki;
 use quorate_tests::quorate::Quorate;
+use quorate_tests::tools::skip;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
@@ -206,6 +208,25 @@ async fn a_name_that_certificates_open_does_not_pass_to_another_keyspace() {
     eventually("a refusal", async || text(site.output(None, &restore), false).contains("--reuse-name")).await;
     site.run("keyspace undelete b --as a --reuse-name");
     assert_eq!(site.value("a"), "second");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a build of an earlier commit in QUORATE_OLD_BIN"]
+async fn a_name_stays_reserved_under_the_old_leader_of_a_mixed_version_cluster() {
+    let Some(old) = std::env::var_os("QUORATE_OLD_BIN") else {
+        return skip("QUORATE_OLD_BIN, a build of an earlier commit");
+    };
+    let Some(mut site) = Site::start(ClusterSpec::new(3)).await else { return };
+    site.create("a", "first").await;
+    site.cluster.terminate(1).await;
+    site.cluster.set_server(1, Server::at(old.as_ref()));
+    site.restart(1).await;
+    site.run("keyspace delete a --yes");
+    let hand_over =
+        async || site.output(None, "move-leader m1").status.success() && site.cluster.wait_leader().await == 1;
+    eventually("the old member to lead", hand_over).await;
+
+    site.fails("keyspace create a", "--reuse-name");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

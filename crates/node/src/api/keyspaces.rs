@@ -90,6 +90,7 @@ impl Node {
         self.check_manager().await?;
         self.default.check_not_lost().await?;
         self.fleet().keyspaces.check_members_allow(&settings).await?;
+        self.fleet().keyspaces.check_name_before_forwarding(name, &settings).await?;
         let root_password_hash = root_password.map(|hash| hash.expose().to_owned().into()).unwrap_or_default();
         let create =
             pb::Create { name: name.to_owned(), settings: Some(settings), root_password_hash, ..Default::default() };

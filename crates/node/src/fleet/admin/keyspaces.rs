@@ -62,6 +62,19 @@ impl KeyspaceAdmin {
         Ok(())
     }
 
+    /// Runs on the member that receives a creation, because a leader of version 0.4.0 gives out any free name.
+    pub async fn check_name_before_forwarding(
+        &self,
+        name: &str,
+        settings: &KeyspaceSettings,
+    ) -> Result<(), KeyspaceError> {
+        let catalog = self.catalog.current()?;
+        if settings.reuse_name() || catalog.find(name).is_some() || catalog.former_zones(name).is_none() {
+            return Ok(());
+        }
+        check_name_is_new(name, &catalog, &self.surveyor.survey_members().await?)
+    }
+
     pub async fn create(&self, request: Create) -> Edited {
         let Create { name, settings, root_password_hash, staged, undeletes } = request;
         let survey = self.surveyor.survey_members().await?;
