@@ -47,7 +47,8 @@ impl Past {
                 found.compact_revision
             }
         };
-        if request.revision > 0 && request.revision >= compacted {
+        let is_skipped = async || backup.from_backup && is_skipped(client, request.revision).await;
+        if request.revision > 0 && request.revision >= compacted && !is_skipped().await {
             return in_history(request.revision);
         }
         match read_archive(client, request.clone()).await {
@@ -80,6 +81,12 @@ impl Past {
         }
         CliError::failed(format!("{}\nHint: add --from-backup to read the keyspace's backup.", describe(&error)))
     }
+}
+
+/// Whether a forced recovery has jumped over `revision`, which is above the compacted one.
+async fn is_skipped(client: &Client, revision: i64) -> bool {
+    let probe = RangeRequest { key: vec![0].into(), revision, count_only: true, ..RangeRequest::default() };
+    client.kv().range(probe).await.is_err_and(|error| error.is_compacted())
 }
 
 /// The revision at `moment`, which may be compacted. Reads the backup only if the history does not know the time.

@@ -266,6 +266,27 @@ mod slow {
     }
 
     #[tokio::test(flavor = "multi_thread")]
+    async fn a_revision_that_a_forced_member_has_skipped_is_read_from_the_backup() {
+        let Some(archive) = Archive::new() else { return };
+        let mut cluster = Cluster::start(archive.spec(1).flag("--backup-revert-without-auth")).await.unwrap();
+        archive.wait_for(put(&cluster, "k", "kept").await).await;
+        cluster.terminate(0).await;
+        let stale = archive.dir.path().join("stale");
+        copy_directory(&cluster.data_dir(0), &stale);
+        cluster.restart(0);
+        cluster.wait_serving().await;
+        let lost = put(&cluster, "k", "left out").await;
+        archive.wait_for(lost).await;
+        cluster.kill9(0);
+        std::fs::remove_dir_all(cluster.data_dir(0)).unwrap();
+        copy_directory(&stale, &cluster.data_dir(0));
+        cluster.restart_with(0, &["--force-new-cluster"]);
+        archive.two_timelines().await;
+
+        assert_eq!(archive.cli(&cluster).run(&format!("get k --rev {lost} --from-backup")), "k\nleft out\n");
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
     async fn health_reports_the_archived_writes_that_a_forced_member_lacks() {
         for keyspace in ["default", "later"] {
             let Some(archive) = Archive::new() else { return };
