@@ -107,7 +107,8 @@ impl Pair {
             return None;
         }
         let theirs = Cluster::start_with(Server::at(&etcd), spec(1).flag("--bcrypt-cost=4"));
-        let (theirs, ours) = tokio::join!(theirs, Cluster::start(spec(3)));
+        // etcd's default, which adds headers to every HTTP response.
+        let (theirs, ours) = tokio::join!(theirs, Cluster::start(spec(3).flag("--cors=*")));
         Some(Pair { theirs: Side::of(theirs?), ours: Side::of(ours?), request_count: 0, differences: Vec::new() })
     }
 

@@ -125,7 +125,9 @@ fn two_of_three_voters_are_lost() {
     // A drill at the address of a member stops nothing.
     cluster.site.stop(3, Signal::KILL);
     let archive = format!("file://{}/archive", cluster.site.machine(1).display());
-    let drill = recipe("restore-drill").replace("s3://backups/prod", &archive);
+    // The archive does not hold keyspaces that are limited to zones.
+    let drill =
+        recipe("restore-drill").replace("s3://backups/prod", &format!("{archive} --skip-keyspace team-a,team-b"));
     cluster.start_with(3, &format!("unset QUORATE_JOIN QUORATE_CLUSTER_SIZE QUORATE_BACKUP_URL\n{drill}"));
     let keyspaces = cluster.eventually(3, &recipe("restore-drill-check").replace("http:", "https:"));
     assert!(keyspaces.contains("default"), "{keyspaces}");

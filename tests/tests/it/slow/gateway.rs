@@ -12,7 +12,8 @@ async fn responses_match_etcd() {
     let Some(etcd) = bundled("etcd") else { return skip("etcd 3.5.1 (cargo xtask install-tools)") };
     // Responses include member names and peer URLs, so both clusters have one member.
     let theirs = Cluster::start_with(Server::at(&etcd), ClusterSpec::new(1)).await.expect("etcd");
-    let Some(ours) = Cluster::start(ClusterSpec::new(1)).await else { return };
+    // etcd's default, which adds headers to every response.
+    let Some(ours) = Cluster::start(ClusterSpec::new(1).flag("--cors=*")).await else { return };
     let mut differences = Vec::new();
     let mut request_count = 0;
     for line in REQUESTS.lines().filter(|line| !line.starts_with('#')) {
