@@ -16,9 +16,9 @@ const QUORUM_REMEDY: &str = "The backup needs a quorum, so bring that back first
 const HISTORY_REMEDY: &str = "New writes are still archived. Run `quorate backup verify URL` to check every object";
 const GAP_REMEDY: &str = "Check with `quorate backup list` that a new window has begun. The member's log gives the \
     cause, such as deleted objects. After an outage, raise --backup-buffer-bytes";
-const EARLIER_REMEDY: &str = "If the members have lost their volumes, mount those again or run \
-    `quorate recover --from URL`, which also finishes an interrupted restore. If the new cluster is intended, run \
-    `quorate backup retire URL --timeline ID`";
+const EARLIER_REMEDY: &str = "A new cluster that is still empty refuses clients. If the members have lost their \
+    volumes, mount those again or run `quorate recover --from URL`, which also finishes an interrupted restore. If the \
+    new cluster is intended, run `quorate backup retire URL --timeline ID`";
 const RIVAL_REMEDY: &str = "Stop any copy, and compare the timelines with `quorate backup list`. Restore what you need \
     from the other one, then run `quorate backup retire URL --timeline ID`";
 

@@ -78,8 +78,8 @@ impl Evaluator<'_> {
             let open: Vec<_> =
                 keyspaces.iter().filter(|keyspace| keyspace.is_open() && !keyspace.is_declared_open()).collect();
             let problem = "authentication off, although the default keyspace has it on";
-            let remedy = "Any client can read and write there. Run `quorate --keyspace NAME auth enable`, or allow it \
-                          with `quorate keyspace update NAME --open`";
+            let remedy = "Any client can read and write there. With `--keyspace NAME`, run `quorate user add root` and \
+                          `quorate auth enable`, or allow it with `quorate keyspace update NAME --open`";
             self.flag_keyspaces(Severity::Ok, Check::Auth, &open, problem, remedy);
         } else if default.is_open() {
             let locked: Vec<_> = keyspaces.iter().filter(|keyspace| keyspace.is_locked()).collect();

@@ -58,8 +58,8 @@ impl RequestContext {
         let (open, unknown): (Vec<_>, Vec<_>) = keyspaces.into_iter().partition(KeyspaceStatus::is_open);
         if !open.is_empty() {
             return Err(Status::failed_precondition(format!(
-                "quorate: authentication would stay off in {}; first turn it on there with `quorate --keyspace NAME \
-                 auth enable`, or allow that with `quorate keyspace update NAME --open`",
+                "quorate: authentication would stay off in {}; first run `quorate --keyspace NAME user add root` and \
+                 `quorate --keyspace NAME auth enable`, or allow that with `quorate keyspace update NAME --open`",
                 list(&open)
             )));
         }
