@@ -487,7 +487,7 @@ impl RestoreArgs {
         let flags = options.flags();
         let file = file.path("snapshot restore requires exactly one argument")?;
         let keyring = options.keys.keyring()?;
-        let file = LocalSnapshot::open(file).await?;
+        let file = LocalSnapshot::open_complete(file).await?;
         check_restore(&offline::keyspaces_beside_file(&file.path, keyring.as_ref()), context)?;
         let snapshot = file.path.clone();
         let request = RestoreRequest { check_hash: !options.content.skip_hash_check, revision_bump, flags, snapshot };

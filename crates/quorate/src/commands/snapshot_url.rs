@@ -10,6 +10,7 @@ use quorate_backup::{BackupUrl, Location};
 use quorate_cli::error::CliError;
 use quorate_cli::go_compat;
 use quorate_cli::output::progress::{Progress, Unit};
+use quorate_server::offline::check_etcd_database;
 
 use super::snapshot_compression::decompress;
 
@@ -49,6 +50,17 @@ pub(super) struct LocalSnapshot {
 }
 
 impl LocalSnapshot {
+    /// As [`Self::open`], for a restore. Fails for the database of an etcd whose last writes are only in its log.
+    pub(super) async fn open_complete(argument: PathBuf) -> Result<Self, CliError> {
+        let file = Self::open(argument).await?;
+        if file.copy.is_none() {
+            // The log is beside the target of a link.
+            let path = std::fs::canonicalize(&file.path).map_err(CliError::failed)?;
+            check_etcd_database(&path).map_err(CliError::failed)?;
+        }
+        Ok(file)
+    }
+
     /// Downloads and decompresses the snapshot as needed. Reports a missing file with etcdutl's message.
     pub(super) async fn open(argument: PathBuf) -> Result<Self, CliError> {
         let location = match Storage::parse(argument)? {

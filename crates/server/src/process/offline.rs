@@ -123,6 +123,15 @@ pub fn keyspaces_beside_file(path: &Path, keyring: Option<&Keyring>) -> Vec<Stri
     header.and_then(|header| keyspaces_in_base(&header).ok()).unwrap_or_default()
 }
 
+/// Fails if `path` is the database in a directory of etcd, whose log has later writes.
+///
+/// # Errors
+/// The database lacks writes, or it or the log is unreadable.
+#[doc(hidden)]
+pub fn check_etcd_database(path: &Path) -> Result<(), Error> {
+    quorate_node::check_etcd_database(OsEnv::new().disk().as_ref(), path, None)
+}
+
 /// As [`keyspaces_beside_file`], for a snapshot that is yet to be saved.
 ///
 /// # Errors

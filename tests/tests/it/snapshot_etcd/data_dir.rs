@@ -249,6 +249,7 @@ async fn etcd_with_uncommitted_writes(etcd: &Etcd) -> Cluster {
 async fn the_directory_of_a_killed_etcd_is_refused_until_etcd_has_applied_its_log() {
     let Some(versions) = Etcd::all() else { return };
     let Some(quorate) = Quorate::find() else { return };
+    let Some(host) = Cluster::start(ClusterSpec::new(1)).await else { return };
     for etcd in versions {
         let mut cluster = etcd_with_uncommitted_writes(&etcd).await;
         cluster.kill9(0);
@@ -258,6 +259,12 @@ async fn the_directory_of_a_killed_etcd_is_refused_until_etcd_has_applied_its_lo
         let (_, error) = quorate.run_failing(&command);
         assert!(error.contains("only in etcd's WAL"), "{error}");
         assert!(!target.exists());
+
+        let link = cluster.dir().join("link.db");
+        std::os::unix::fs::symlink(&database, &link).unwrap();
+        let into_keyspace = ["keyspace", "restore", "a", text(&link), "--skip-hash-check"];
+        let (_, error) = quorate.run_failing(&[&["--endpoints", &host.endpoint(0)], &into_keyspace[..]].concat());
+        assert!(error.contains("only in etcd's WAL"), "{error}");
 
         let (_, error) = quorate.run_failing(&[
             "server",

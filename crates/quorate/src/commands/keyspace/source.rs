@@ -62,7 +62,7 @@ impl Source {
                 let reason = "is a directory; give a continuous backup as a file:// URL";
                 return Err(CliError::usage(format!("{} {reason}", argument.display())));
             }
-            return SnapshotFile::open(LocalSnapshot::open(argument).await?, keyring);
+            return SnapshotFile::open(LocalSnapshot::open_complete(argument).await?, keyring);
         };
         let archive = match Archive::open(&url, timeline.as_deref()).await {
             Err(BackupError::Target(no_backup)) if !has_point && url.local_path().is_none() => {
