@@ -265,22 +265,33 @@ mod slow {
         archive.retire_to_end_warning(&cluster, &earlier, WARNING).await;
     }
 
+    /// Archives a write, and returns a copy of the only member's disk from just after it.
+    async fn copy_disk_after_a_write(archive: &Archive, cluster: &mut Cluster) -> PathBuf {
+        archive.wait_for(put(cluster, "k", "kept").await).await;
+        cluster.terminate(0).await;
+        let copy = archive.dir.path().join("stale");
+        copy_directory(&cluster.data_dir(0), &copy);
+        cluster.restart(0);
+        cluster.wait_serving().await;
+        copy
+    }
+
+    /// Kills the only member, and forces a new cluster on a copy of its disk.
+    fn force_on(disk: &Path, cluster: &mut Cluster) {
+        cluster.kill9(0);
+        std::fs::remove_dir_all(cluster.data_dir(0)).unwrap();
+        copy_directory(disk, &cluster.data_dir(0));
+        cluster.restart_with(0, &["--force-new-cluster"]);
+    }
+
     #[tokio::test(flavor = "multi_thread")]
     async fn a_revision_that_a_forced_member_has_skipped_is_read_from_the_backup() {
         let Some(archive) = Archive::new() else { return };
         let mut cluster = Cluster::start(archive.spec(1).flag("--backup-revert-without-auth")).await.unwrap();
-        archive.wait_for(put(&cluster, "k", "kept").await).await;
-        cluster.terminate(0).await;
-        let stale = archive.dir.path().join("stale");
-        copy_directory(&cluster.data_dir(0), &stale);
-        cluster.restart(0);
-        cluster.wait_serving().await;
+        let stale = copy_disk_after_a_write(&archive, &mut cluster).await;
         let lost = put(&cluster, "k", "left out").await;
         archive.wait_for(lost).await;
-        cluster.kill9(0);
-        std::fs::remove_dir_all(cluster.data_dir(0)).unwrap();
-        copy_directory(&stale, &cluster.data_dir(0));
-        cluster.restart_with(0, &["--force-new-cluster"]);
+        force_on(&stale, &mut cluster);
         archive.two_timelines().await;
 
         assert_eq!(archive.cli(&cluster).run(&format!("get k --rev {lost} --from-backup")), "k\nleft out\n");
@@ -291,22 +302,14 @@ mod slow {
         for keyspace in ["default", "later"] {
             let Some(archive) = Archive::new() else { return };
             let mut cluster = Cluster::start(archive.spec(1)).await.unwrap();
-            archive.wait_for(put(&cluster, "k", "kept").await).await;
-            cluster.terminate(0).await;
-            let stale = archive.dir.path().join("stale");
-            copy_directory(&cluster.data_dir(0), &stale);
-            cluster.restart(0);
-            cluster.wait_serving().await;
+            let stale = copy_disk_after_a_write(&archive, &mut cluster).await;
             if keyspace == "default" {
                 archive.wait_for(put(&cluster, "k", "left out").await).await;
             } else {
                 archive.cli(&cluster).run("keyspace create later --replicas 1");
                 archive.wait_for_keyspace(keyspace, write(&cluster, keyspace, "left out").await).await;
             }
-            cluster.kill9(0);
-            std::fs::remove_dir_all(cluster.data_dir(0)).unwrap();
-            copy_directory(&stale, &cluster.data_dir(0));
-            cluster.restart_with(0, &["--force-new-cluster"]);
+            force_on(&stale, &mut cluster);
             let [earlier, _] = archive.two_timelines().await;
             archive.retire_to_end_warning(&cluster, &earlier, "a recovery left writes out").await;
         }
