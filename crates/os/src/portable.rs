@@ -45,7 +45,8 @@ pub fn process_parents() -> BTreeMap<u32, u32> {
     let (ps_id, output) = list().unwrap_or_default();
     let parse = |line: &str| {
         let mut fields = line.split_whitespace();
-        let (id, parent) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
+        let id = fields.next()?.parse().ok()?;
+        let parent = fields.next()?.parse().ok()?;
         (id != ps_id && !fields.next()?.starts_with('Z')).then_some((id, parent))
     };
     String::from_utf8_lossy(&output).lines().filter_map(parse).collect()

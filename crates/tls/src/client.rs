@@ -114,7 +114,8 @@ impl Client {
         let has_list = self.inner.options.crl.is_some();
         let chain = stream.get_ref().1.peer_certificates().filter(|_| has_list).and_then(<[_]>::split_first);
         let revoked = chain.map(|(leaf, intermediates)| {
-            let (leaf, intermediates) = (leaf.clone(), intermediates.to_vec());
+            let leaf = leaf.clone();
+            let intermediates = intermediates.to_vec();
             // At a later time, the certificate's expiry would hide its revocation.
             let connected = UnixTime::now();
             Arc::clone(&self.inner.config).wait_until(move |loaded: &Loaded| {

@@ -253,7 +253,8 @@ impl Server {
         let has_list = matches!(self.inner.options.clients, ClientCertificates::Required { crl: Some(_), .. });
         let chain = stream.get_ref().1.peer_certificates().filter(|_| has_list).and_then(<[_]>::split_first);
         let revoked = chain.map(|(leaf, intermediates)| {
-            let (leaf, intermediates) = (leaf.clone(), intermediates.to_vec());
+            let leaf = leaf.clone();
+            let intermediates = intermediates.to_vec();
             let config = Arc::clone(&self.inner.config);
             let subject = self.inner.options.subject;
             // At a later time, the certificate's expiry would hide its revocation.

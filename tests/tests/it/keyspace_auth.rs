@@ -145,7 +145,7 @@ async fn a_remote_stranger_cannot_migrate_over_a_locked_keyspace() {
     // As through a TCP proxy, it reaches the member under another name.
     let address = cli.endpoint.trim_start_matches("http://").to_owned();
     let proxied = options().dialer(move |_| TcpStream::connect(address.clone()));
-    let remote = Client::connect(["http://proxy.test:2379"], proxied).await.unwrap();
+    let remote = Client::connect(["http://db.example:2379"], proxied).await.unwrap();
 
     let shop = local.keyspace_status("shop").await.unwrap();
     let replacement = || RestoreOptions::new().migration(Some((shop.cluster_id, shop.revision)));

@@ -193,7 +193,8 @@ async fn a_keyspace_from_the_first_member_gets_three_replicas_unless_one_was_cho
 
     for _ in 0..2 {
         let new = cluster.prepare_member();
-        let (name, url) = (format!("m{new}"), cluster.peer_url(new));
+        let name = format!("m{new}");
+        let url = cluster.peer_url(new);
         let add = ["--endpoints", &endpoints[0], "--command-timeout=60s", "member", "add", &name, "--peer-urls", &url];
         eventually("the cluster to accept a member", async || quorate.run(&add)).await;
         cluster.restart(new);

@@ -53,7 +53,8 @@ async fn force(spec: ClusterSpec) -> Option<Cluster> {
     let mut cluster = Cluster::start(spec).await?;
     assert_eq!(put(&cluster, "kept").await, KEPT);
     cluster.terminate(0).await;
-    let (dir, stale) = (cluster.data_dir(0), cluster.dir().join("stale"));
+    let dir = cluster.data_dir(0);
+    let stale = cluster.dir().join("stale");
     assert!(std::process::Command::new("cp").arg("-a").args([&dir, &stale]).status().expect("cp").success());
     cluster.restart(0);
     cluster.wait_serving().await;

@@ -99,7 +99,8 @@ impl Iterator for Records<'_> {
         if record.kind != CRC && crc32c::crc32c_append(self.crc, &record.data) != record.crc {
             return None;
         }
-        (self.rest, self.crc) = (rest, record.crc);
+        self.rest = rest;
+        self.crc = record.crc;
         Some(record)
     }
 }

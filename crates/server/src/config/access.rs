@@ -228,7 +228,7 @@ mod tests {
             ("*", "self", "http://page.example", None, false),
             ("*", "self", "http://page.example", Some("same-origin"), false),
             ("*", "self", "https://page.example", None, false),
-            ("*", "self", "https://proxy.example", Some("same-origin"), true),
+            ("*", "self", "https://lb.example", Some("same-origin"), true),
             ("*", "http://tool.example", "http://page.example", None, false),
             ("*", "http://lb.example", "http://lb.example", None, true),
             ("*", "*", "http://page.example", None, true),

@@ -204,7 +204,8 @@ async fn a_revocation_ends_the_open_connections_to_its_server() {
     identity.write(fixture.path(), "server");
     let crl = Some(fixture.revoke(&[]));
     let options = ClientOptions { crl, ..fixture.client(Some(&fixture.ca.issue("alice", &[]))) };
-    let (server, client) = (fixture.server(), Client::new("tests", options).unwrap());
+    let server = fixture.server();
+    let client = Client::new("tests", options).unwrap();
     let (ours, theirs) = duplex(1 << 16);
     let (_accepted, dialed) = tokio::join!(server.accept(theirs, None), client.connect(ours, HOST));
     fixture.revoke(&[&identity]);

@@ -27,7 +27,8 @@ async fn a_clock_that_was_ahead_hides_no_later_write() {
     let after = archive.wait_for(revision).await;
     tick().await;
     // The next write to the named keyspace has a wrong time, so it may have come before or after this one.
-    let (endpoint, url) = (cluster.endpoint(0), archive.url());
+    let endpoint = cluster.endpoint(0);
+    let url = archive.url();
     let restore =
         ["--endpoints", &endpoint, "keyspace", "restore", "copy", &url, "--from-keyspace=a", "--to-time", &before];
     let (_, refusal) = archive.quorate.run_failing(&restore);
