@@ -22,9 +22,9 @@ const ABSENT: &[&str] = &["etcdutl migrate"];
 
 /// Development tools that `cargo xtask` runs. Each declares its flags as fields with `#[arg(long)]`.
 const DEV_TOOLS: &[&str] = &[
-    "tests/src/bin/quorate-incidents.rs",
+    "tests/harness/bin/quorate-incidents.rs",
     "tests/sim/src/main.rs",
-    "tests/src/bin/quorate-chaos.rs",
+    "tests/harness/bin/quorate-chaos.rs",
     "benches/src/commands/compare.rs",
     "benches/src/commands/backup.rs",
     "benches/src/commands/hour.rs",

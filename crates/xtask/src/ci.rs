@@ -47,7 +47,7 @@ pub fn clippy() -> Result<()> {
 fn shellcheck() -> Result<()> {
     tools::fetch_debian(&[("shellcheck", "shellcheck")])?;
     let mut command = Command::new("shellcheck");
-    command.current_dir(workspace_root()).env("PATH", tools::search_path()).args([".ci/run", "tests/integration/run"]);
+    command.current_dir(workspace_root()).env("PATH", tools::search_path()).args([".ci/run", "tests/deploy/run"]);
     command.arg("crates/cli/src/commands/init/install.sh");
     exec(command.args(dist::MAINTAINER_SCRIPTS.map(|name| format!("deploy/debian/{name}"))))
 }

@@ -22,7 +22,17 @@ pub fn run(args: &[String]) -> Result<()> {
     println!("{rounds} rounds from seed {seed}");
     exec(
         cargo()
-            .args(["test", "--locked", "--package", "quorate-tests", "--test", "it", "formats::", "--", "--nocapture"])
+            .args([
+                "test",
+                "--locked",
+                "--package",
+                "quorate-tests",
+                "--test",
+                "process",
+                "formats::",
+                "--",
+                "--nocapture",
+            ])
             .env("QUORATE_FUZZ_ROUNDS", rounds.to_string())
             .env("QUORATE_FUZZ_SEED", seed.to_string()),
     )

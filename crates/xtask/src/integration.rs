@@ -16,7 +16,7 @@ const UPGRADED: [&str; 3] = ["ansible", "debian", "puppet"];
 /// The tests use the binary in `QUORATE_BIN` (by default the debug build) and packages made from it. The release's
 /// tests use the artifacts in `QUORATE_ARTIFACTS`, and by default a release of debug builds.
 pub fn run(args: &[String]) -> Result<()> {
-    let directory = workspace_root().join("tests/integration");
+    let directory = workspace_root().join("tests/deploy");
     let mut command = Command::new(directory.join("run"));
     for arg in args {
         let module = format!("test_{arg}.py");
@@ -69,6 +69,6 @@ pub fn check_python() -> Result<()> {
     exec(
         mypy.args(["harness", "conftest.py", "../../docs/repository_links.py"])
             .arg("../../deploy/terraform/shared/cluster_snapshot.py")
-            .current_dir(workspace_root().join("tests/integration")),
+            .current_dir(workspace_root().join("tests/deploy")),
     )
 }

@@ -157,7 +157,7 @@ pub fn fetch_venv() -> Result<PathBuf> {
     }
     let mut pip = Command::new(bin.join("pip"));
     pip.args(["install", "--quiet", "--disable-pip-version-check", "--requirement"]);
-    exec(pip.arg(workspace_root().join("tests/integration/requirements.txt")))?;
+    exec(pip.arg(workspace_root().join("tests/deploy/requirements.txt")))?;
     Ok(bin)
 }
 

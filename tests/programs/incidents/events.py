@@ -1,4 +1,4 @@
-"""Reports what a program has suffered, in the format that tests/src/incidents/harm.rs describes."""
+"""Reports what a program has suffered, in the format that tests/harness/incidents/harm.rs describes."""
 
 import os
 import time

@@ -1,6 +1,6 @@
 // Instances of a service on etcd's Go client. Each holds a lock, watches a key, and writes and reads it every second.
 //
-// The arguments are the number of instances and the endpoints. tests/src/incidents/harm.rs describes the output.
+// The arguments are the number of instances and the endpoints. tests/harness/incidents/harm.rs describes the output.
 package main
 
 import (

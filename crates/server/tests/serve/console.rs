@@ -1,4 +1,4 @@
-//! The console's files, and the flags that keep other web pages out. `tests/integration` runs it in a browser.
+//! The console's files, and the flags that keep other web pages out. `tests/deploy` runs it in a browser.
 
 use crate::harness::{TestServer, start};
 use quorate_server::ServerOptions;

@@ -1,4 +1,4 @@
-//! `quorate migrate` from real etcd servers. `tests/integration/test_migrate.py` moves a kube-apiserver.
+//! `quorate migrate` from real etcd servers. `tests/deploy/test_migrate.py` moves a kube-apiserver.
 
 use quorate_client::{Client, DeleteOptions, GetOptions, Op, PutOptions, Txn};
 use quorate_proto::etcdserverpb::request_op::Request;

@@ -1,5 +1,5 @@
 //! `quorate init`, and the commands of `docs/start/SECURE-CLUSTER.md` that run on one machine.
-//! `tests/integration/test_init.py` runs those for separate hosts.
+//! `tests/deploy/test_init.py` runs those for separate hosts.
 
 use std::os::unix::fs::PermissionsExt as _;
 

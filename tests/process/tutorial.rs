@@ -5,7 +5,7 @@ use quorate_tests::manual::{mask_times, recipe, transcript};
 
 use crate::manual::Site;
 
-const PAGE: &str = include_str!("../../../docs/start/TUTORIAL.md");
+const PAGE: &str = include_str!("../../docs/start/TUTORIAL.md");
 
 /// The first lease ID in `text`.
 fn lease_id(text: &str) -> Option<&str> {

@@ -1,4 +1,4 @@
-//! Continuous backup to a `file://` archive, with real processes. `tests/integration` covers the cloud stores.
+//! Continuous backup to a `file://` archive, with real processes. `tests/deploy` covers the cloud stores.
 
 mod audit;
 mod faults;

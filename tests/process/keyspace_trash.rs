@@ -222,8 +222,9 @@ async fn a_name_stays_reserved_under_the_old_leader_of_a_mixed_version_cluster()
     site.cluster.set_server(1, Server::at(old.as_ref()));
     site.restart(1).await;
     site.run("keyspace delete a --yes");
-    let hand_over =
-        async || site.output(None, "move-leader m1").status.success() && site.cluster.wait_leader().await == 1;
+    // The command needs the leader among its endpoints, and any member may lead.
+    let move_leader = format!("move-leader m1 --endpoints={}", site.cluster.endpoints().join(","));
+    let hand_over = async || site.output(None, &move_leader).status.success() && site.cluster.wait_leader().await == 1;
     eventually("the old member to lead", hand_over).await;
 
     site.fails("keyspace create a", "--reuse-name");
