@@ -3,6 +3,7 @@
 use crate::{CryptoError, DataKey, KEY_BYTES, KeyId, NameCipher};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD_NO_PAD, URL_SAFE_NO_PAD};
+use data_encoding::HEXLOWER_PERMISSIVE;
 use std::fmt;
 use zeroize::Zeroizing;
 
@@ -31,12 +32,12 @@ impl MasterKey {
     /// [`CryptoError::InvalidKey`], which describes the input without quoting it.
     pub fn parse(input: &[u8]) -> Result<Self, CryptoError> {
         // A raw key may begin like a byte order mark, so try it first.
-        if let Some(key) = raw(input) {
+        if let Some(key) = raw(input).or_else(|| raw(input.strip_prefix(UTF8_BOM)?)) {
             return Ok(Self::new(key));
         }
-        let text = without_bom(input);
-        let decoded = decode(&text);
-        let key = decoded.as_ref().and_then(|bytes| bytes.as_slice().try_into().ok()).or_else(|| raw(&text));
+        let text = Zeroizing::new(encoding_rs::UTF_8.decode(input).0.into_owned());
+        let decoded = decode(text.as_bytes());
+        let key = decoded.as_ref().and_then(|bytes| bytes.as_slice().try_into().ok()).or_else(|| typed(&text));
         key.map(Self::new).ok_or_else(|| {
             CryptoError::InvalidKey(match decoded {
                 _ if text.trim_ascii().is_empty() => "it is empty".to_owned(),
@@ -88,27 +89,15 @@ fn raw(input: &[u8]) -> Option<[u8; KEY_BYTES]> {
     matches!(rest, b"" | b"\n" | b"\r\n").then_some(*key)
 }
 
-/// Removes a byte order mark, and narrows UTF-16 to one byte per character.
-fn without_bom(input: &[u8]) -> Zeroizing<Vec<u8>> {
-    let narrow = |units: &[u8], low: usize| {
-        let is_ascii = units.chunks(2).all(|unit| unit.len() == 2 && unit[1 - low] == 0);
-        is_ascii.then(|| units.chunks(2).map(|unit| unit[low]).collect())
-    };
-    let text = match input {
-        [0xff, 0xfe, units @ ..] => narrow(units, 0),
-        [0xfe, 0xff, units @ ..] => narrow(units, 1),
-        _ => None,
-    };
-    Zeroizing::new(text.unwrap_or_else(|| input.strip_prefix(UTF8_BOM).unwrap_or(input).to_vec()))
+/// A raw key that was saved as 32 characters, each of which stands for one byte.
+fn typed(text: &str) -> Option<[u8; KEY_BYTES]> {
+    raw(&Zeroizing::new(text.chars().map(u8::try_from).collect::<Result<Vec<u8>, _>>().ok()?))
 }
 
 /// Decodes hex or base64 of any length.
 fn decode(text: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
     let text: Zeroizing<Vec<u8>> = Zeroizing::new(text.iter().copied().filter(|c| !c.is_ascii_whitespace()).collect());
-    let digit = |c: &u8| char::from(*c).to_digit(16);
-    let pairs = text.strip_prefix(b"0x").unwrap_or(&text).chunks(2);
-    let hex: Option<Vec<u8>> =
-        pairs.map(|pair| u8::try_from(digit(pair.first()?)? * 16 + digit(pair.get(1)?)?).ok()).collect();
+    let hex = HEXLOWER_PERMISSIVE.decode(text.strip_prefix(b"0x").unwrap_or(&text)).ok();
     let unpadded = text.strip_suffix(b"==").or(text.strip_suffix(b"=")).unwrap_or(&text);
     hex.or_else(|| STANDARD_NO_PAD.decode(unpadded).or_else(|_| URL_SAFE_NO_PAD.decode(unpadded)).ok())
         .map(Zeroizing::new)
@@ -167,6 +156,14 @@ mod tests {
         for key in [marked, [b' '; KEY_BYTES], [b'\r'; KEY_BYTES], [b'a'; KEY_BYTES], [0; KEY_BYTES]] {
             assert_all_forms_parse(key);
         }
+    }
+
+    #[test]
+    fn a_raw_key_in_utf16_has_one_byte_for_each_character() {
+        let key: [u8; KEY_BYTES] = *b"a passphrase with \xe9, of 32 bytes";
+        let units = [0xfeff].into_iter().chain(key.map(u16::from));
+        let saved: Vec<u8> = units.flat_map(u16::to_le_bytes).collect();
+        assert_eq!(MasterKey::parse(&saved).unwrap().id(), MasterKey::new(key).id());
     }
 
     #[test]

@@ -162,7 +162,7 @@ pub fn literal(text: &str) -> String {
 pub fn digest(value: &Value) -> String {
     let mut value = value.clone();
     value.sort_all_objects();
-    Sha256::digest(value.to_string())[..8].iter().map(|byte| format!("{byte:02x}")).collect()
+    data_encoding::HEXLOWER.encode(&Sha256::digest(value.to_string())[..8])
 }
 
 #[cfg(test)]

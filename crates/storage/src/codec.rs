@@ -20,12 +20,8 @@ impl Encoder {
     }
 
     /// Unsigned LEB128.
-    pub fn varint(&mut self, mut value: u64) {
-        while value >= 0x80 {
-            self.u8(value as u8 | 0x80);
-            value >>= 7;
-        }
-        self.u8(value as u8);
+    pub fn varint(&mut self, value: u64) {
+        prost::encoding::encode_varint(value, &mut self.0);
     }
 
     pub fn i64(&mut self, value: i64) {
@@ -66,15 +62,7 @@ impl<'a> Decoder<'a> {
     }
 
     pub fn varint(&mut self) -> Option<u64> {
-        let mut value = 0;
-        for shift in (0..u64::BITS).step_by(7) {
-            let byte = self.u8()?;
-            value |= u64::from(byte & 0x7f) << shift;
-            if byte < 0x80 {
-                return Some(value);
-            }
-        }
-        None
+        prost::encoding::decode_varint(&mut self.0).ok()
     }
 
     pub fn i64(&mut self) -> Option<i64> {

@@ -7,6 +7,7 @@ pub(crate) use compaction::CompactionDigest;
 use crate::low_priority::yield_if_due;
 use crate::store::Generation;
 use crate::{ReadView, Result, StorageError, Store};
+use prost::encoding::encode_varint;
 use quorate_core::{Change, KeyRange, Record, Rejection, Revision, View};
 use std::ops::ControlFlow;
 
@@ -165,25 +166,17 @@ fn encode(record: &Record, out: &mut Vec<u8>) {
     }
 }
 
-fn varint(mut value: u64, out: &mut Vec<u8>) {
-    while value >= 0x80 {
-        out.push((value & 0x7f) as u8 | 0x80);
-        value >>= 7;
-    }
-    out.push(value as u8);
-}
-
 fn int_field(field: u8, value: i64, out: &mut Vec<u8>) {
     if value != 0 {
         out.push(field << 3);
-        varint(value.cast_unsigned(), out);
+        encode_varint(value.cast_unsigned(), out);
     }
 }
 
 fn bytes_field(field: u8, value: &[u8], out: &mut Vec<u8>) {
     if !value.is_empty() {
         out.push(field << 3 | 2);
-        varint(value.len() as u64, out);
+        encode_varint(value.len() as u64, out);
         out.extend_from_slice(value);
     }
 }

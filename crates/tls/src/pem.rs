@@ -1,12 +1,12 @@
 //! Reads PEM files as editors, shells and templates save them.
 //!
-//! Byte order marks, UTF-16, any line ending, indentation, surrounding text and files concatenated without a newline
-//! are accepted. A block that is commented out stays ignored. Errors describe the file and never quote key material.
+//! UTF-8 or UTF-16 with a byte order mark, any line ending, indentation, surrounding text and files concatenated
+//! without a newline are accepted. A block that is commented out stays ignored. Errors describe the file and never
+//! quote key material.
 
 use crate::algorithms::{check_key, check_rsa_key};
 use crate::certificate::decode;
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
+use pem::{EncodeConfig, LineEnding, Pem};
 use rustls::pki_types::pem::{Error, PemObject};
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer, SubjectPublicKeyInfoDer};
 use x509_parser::prelude::{FromDer, SubjectPublicKeyInfo};
@@ -59,16 +59,9 @@ pub(crate) fn certificates(file: &[u8]) -> Result<Vec<CertificateDer<'static>>, 
 }
 
 pub(crate) fn encode_certificates(certificates: &[CertificateDer<'_>]) -> String {
-    let mut text = String::new();
-    for der in certificates {
-        text.push_str("-----BEGIN CERTIFICATE-----\n");
-        for line in der.chunks(48) {
-            STANDARD.encode_string(line, &mut text);
-            text.push('\n');
-        }
-        text.push_str("-----END CERTIFICATE-----\n");
-    }
-    text
+    let blocks: Vec<Pem> = certificates.iter().map(|der| Pem::new("CERTIFICATE", der.to_vec())).collect();
+    let config = EncodeConfig::new().set_line_ending(LineEnding::LF);
+    blocks.iter().map(|block| pem::encode_config(block, config)).collect()
 }
 
 /// Returns the CRLs in a PEM or DER file; there is at least one.
@@ -82,14 +75,7 @@ fn blocks<T: PemObject>(text: &str) -> Result<Vec<T>, String> {
 }
 
 fn normalize(file: &[u8]) -> String {
-    let utf16 = |unit: fn([u8; 2]) -> u16| {
-        String::from_utf16_lossy(&file.as_chunks().0.iter().copied().map(unit).collect::<Vec<_>>())
-    };
-    let text = match file {
-        [0xff, 0xfe, ..] | [1..=0x7f, 0, 1..=0x7f, 0, ..] => utf16(u16::from_le_bytes),
-        [0xfe, 0xff, ..] | [0, 1..=0x7f, 0, 1..=0x7f, ..] => utf16(u16::from_be_bytes),
-        _ => String::from_utf8_lossy(file).into_owned(),
-    };
+    let (text, ..) = encoding_rs::UTF_8.decode(file);
     let text = text.replace('\u{feff}', "").replace('\u{a0}', " ").replace("----------BEGIN ", "-----\n-----BEGIN ");
     text.split(['\r', '\n']).flat_map(|line| [line.trim(), "\n"]).collect()
 }
@@ -111,6 +97,7 @@ fn describe(file: &[u8]) -> Option<String> {
     let description = match label {
         Some(label) => return Some(format!("it holds a block of type {label:.40}")),
         None if is_der(file) => "it is binary (DER or PKCS#12); convert it with openssl",
+        None if text.contains('\0') => "it is binary, or UTF-16 without a byte order mark; save it as PEM in UTF-8",
         None if text.trim().is_empty() => "the file is empty",
         None if text.starts_with("LS0tLS1") => "it is base64-encoded PEM; decode it with `base64 -d`",
         None if text.contains("-----BEGIN ") => "its BEGIN marker is not at the start of a line",

@@ -1,6 +1,7 @@
 //! Self-signed certificates for `--auto-tls`. They provide encryption but no authentication.
 
 use crate::certificate::Certificate;
+use crate::platform::writing_with_mode;
 use crate::{Error, KeyPair, files};
 use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, KeyPair as SigningKey, KeyUsagePurpose};
 use std::fs;
@@ -59,12 +60,13 @@ fn generate(dir: &Path, pair: &KeyPair, hosts: &[String], years: u32) -> Result<
 }
 
 fn write(path: &Path, mode: u32, text: &str) -> Result<(), Error> {
-    let temporary = path.with_extension("new");
-    let attempt = || {
-        let mut file = crate::platform::writing_with_mode(mode).create(true).truncate(true).open(&temporary)?;
+    let attempt = || -> std::io::Result<()> {
+        let create = |path: &Path| writing_with_mode(mode).create_new(true).open(path);
+        let mut file = tempfile::Builder::new().make_in(path.with_file_name("."), create)?;
         file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&temporary, path)
+        file.as_file().sync_all()?;
+        file.persist(path)?;
+        Ok(())
     };
     attempt().map_err(|error| Error::file(path, error))
 }

@@ -5,7 +5,7 @@
 
 use std::io::{self, BufRead, BufReader, Chain, Cursor, ErrorKind, Read};
 
-use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8, UTF_16BE, UTF_16LE};
+use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8};
 use flate2::read::MultiGzDecoder;
 
 use crate::error::Stop;
@@ -17,6 +17,10 @@ const SAMPLE_BYTES: u64 = 256 << 10;
 
 pub(crate) const NOT_UTF8: &str =
     "the text is not valid UTF-8; name the file's encoding with --encoding, such as --encoding windows-1252";
+
+/// UTF-16 would often pass as UTF-8, with a zero byte beside each character.
+const HAS_ZERO_BYTES: &str = "the text has zero bytes, as UTF-16 without a byte order mark does; name the file's \
+                              encoding with --encoding utf-16le, utf-16be or utf-8";
 
 /// The signatures of files that users may mistake for supported ones.
 const UNSUPPORTED: &[(&[u8], &str)] = &[
@@ -62,7 +66,12 @@ fn decode<'a>(file: Bytes<'a>, encoding: Option<&'static Encoding>) -> io::Resul
     if let Some((_, message)) = UNSUPPORTED.iter().find(|(signature, _)| start.starts_with(signature)) {
         return Err(io::Error::other(*message));
     }
-    let (encoding, bom_bytes) = Encoding::for_bom(&start).unwrap_or((encoding.unwrap_or(guess_encoding(&start)), 0));
+    let (encoding, bom_bytes) = match (Encoding::for_bom(&start), encoding) {
+        (Some(marked), _) => marked,
+        (None, Some(named)) => (named, 0),
+        (None, None) if start.contains(&0) => return Err(io::Error::other(HAS_ZERO_BYTES)),
+        (None, None) => (UTF_8, 0),
+    };
     file.read_exact(&mut [0; 3][..bom_bytes])?;
     if encoding == UTF_8 {
         return Ok(file);
@@ -80,18 +89,6 @@ fn peek(mut stream: Bytes<'_>) -> io::Result<(Vec<u8>, Bytes<'_>)> {
     let mut start = Vec::new();
     stream.by_ref().take(512).read_to_end(&mut start)?;
     Ok((start.clone(), Box::new(Cursor::new(start).chain(stream))))
-}
-
-/// Recognizes UTF-16 without a byte order mark by the zero halves of its ASCII characters.
-fn guess_encoding(start: &[u8]) -> &'static Encoding {
-    let zeros = |offset| start.iter().skip(offset).step_by(2).filter(|byte| **byte == 0).count();
-    let even = zeros(0);
-    let odd = zeros(1);
-    match even.abs_diff(odd) * 8 > start.len() {
-        true if odd > even => UTF_16LE,
-        true => UTF_16BE,
-        false => UTF_8,
-    }
 }
 
 /// Names gzip in the decoder's errors.

@@ -2,8 +2,6 @@
 
 use std::io::Read;
 
-use encoding_rs::{Encoding, UTF_8};
-
 /// Reads UTF-8, or UTF-16 that starts with a byte order mark. Stops as soon as the input exceeds `bytes_max`.
 pub(super) fn read(reader: impl Read, bytes_max: u64) -> Result<String, String> {
     let mut bytes = Vec::new();
@@ -11,10 +9,10 @@ pub(super) fn read(reader: impl Read, bytes_max: u64) -> Result<String, String> 
     if bytes.len() as u64 > bytes_max {
         return Err(format!("it is larger than the limit of {}", size(bytes_max)));
     }
-    let (encoding, bom_bytes) = Encoding::for_bom(&bytes).unwrap_or((UTF_8, 0));
-    let text = encoding.decode_without_bom_handling_and_without_replacement(&bytes[bom_bytes..]);
-    let text = text.filter(|text| !text.contains('\0'));
-    let text = text.ok_or("it is neither UTF-8 nor UTF-16 with a byte order mark; save it as UTF-8")?;
+    let (text, _, is_malformed) = encoding_rs::UTF_8.decode(&bytes);
+    if is_malformed || text.contains('\0') {
+        return Err("it is neither UTF-8 nor UTF-16 with a byte order mark; save it as UTF-8".to_owned());
+    }
     Ok(text.trim_start_matches('\u{feff}').to_owned())
 }
 

@@ -6,7 +6,6 @@ use crate::restore_time;
 use quorate_core::Revision;
 use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
-use time::OffsetDateTime;
 
 /// One history of one cluster. A restored or re-created cluster starts a new one.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -172,9 +171,7 @@ pub(super) fn system_time(time_ms: u64) -> SystemTime {
 }
 
 pub(super) fn rfc3339(time: SystemTime) -> String {
-    let time = OffsetDateTime::from(time);
-    let (hour, minute, second, millisecond) = time.to_hms_milli();
-    format!("{}T{hour:02}:{minute:02}:{second:02}.{millisecond:03}Z", time.date())
+    humantime::format_rfc3339_millis(time).to_string()
 }
 
 impl fmt::Display for Window {

@@ -82,7 +82,7 @@ pub(crate) fn text_file(path: &Path, bytes_max: usize) -> Result<String, String>
         return Err(format!("it is larger than {bytes_max} bytes"));
     }
     let (text, _, is_malformed) = encoding_rs::UTF_8.decode(&bytes);
-    if is_malformed { Err(NOT_TEXT.to_owned()) } else { Ok(text.into_owned()) }
+    if is_malformed || text.contains('\0') { Err(NOT_TEXT.to_owned()) } else { Ok(text.into_owned()) }
 }
 
 /// Reads one line of standard input, without its terminator. Passwords are strings in the API, so it must be UTF-8.

@@ -5,6 +5,7 @@ use crate::common::error::{Context, Error};
 use crate::data_dir::error::DataDirError;
 use crate::data_dir::text_file::{read_text, verify_checksum, with_checksum, write_text};
 use crate::env::Env;
+use data_encoding::HEXLOWER_PERMISSIVE;
 use quorate_core::{ClusterId, MemberId};
 use quorate_crypto::WrappedKey;
 use sha1::{Digest, Sha1};
@@ -207,7 +208,7 @@ fn format(identity: &DataIdentity) -> String {
         text.push_str(&format!("initial_member {id:016x} {}\n", urls.join(" ")));
     }
     if let Some(key) = &identity.data_key {
-        let hex: String = key.to_bytes().iter().map(|byte| format!("{byte:02x}")).collect();
+        let hex = HEXLOWER_PERMISSIVE.encode(&key.to_bytes());
         let (id, sealed) = hex.split_at(16);
         text.push_str(&format!("data_key {id} {sealed}\n"));
     }
@@ -221,9 +222,7 @@ fn format(identity: &DataIdentity) -> String {
 }
 
 fn parse_data_key(field: &str) -> Option<WrappedKey> {
-    let hex = field.replace(' ', "");
-    let bytes = (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok());
-    WrappedKey::from_bytes(&bytes.collect::<Option<Vec<u8>>>()?)
+    WrappedKey::from_bytes(&HEXLOWER_PERMISSIVE.decode(field.replace(' ', "").as_bytes()).ok()?)
 }
 
 fn parse(text: &str, path: &Path) -> Result<DataIdentity, Error> {

@@ -373,5 +373,5 @@ fn measure(entry: &mut TrashEntry, store: &Store) -> Result<(), Error> {
 
 /// Derived from the content's origin, so that a copy which is repeated after a crash gets the same ID.
 fn entry_id(origin: &[u8]) -> String {
-    Sha256::digest(origin)[..6].iter().map(|byte| format!("{byte:02x}")).collect()
+    data_encoding::HEXLOWER.encode(&Sha256::digest(origin)[..6])
 }

@@ -213,7 +213,7 @@ pub fn required_value<'a>(secret: &'a Secret, key: &str) -> Result<&'a [u8], Err
 
 /// 32 random bytes in hexadecimal, for a key or a password.
 pub fn random_secret() -> String {
-    rand::random::<[u8; 32]>().iter().map(|byte| format!("{byte:02x}")).collect()
+    data_encoding::HEXLOWER.encode(&rand::random::<[u8; 32]>())
 }
 
 #[cfg(test)]

@@ -63,22 +63,12 @@ impl Node {
 
 /// Decodes UTF-8, or UTF-16 that starts with a byte order mark.
 pub fn decode(bytes: &[u8]) -> Result<String, Problem> {
-    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let (pairs, odd) = bytes.as_chunks();
-        let text = char::decode_utf16(pairs.iter().copied().map(unit)).collect::<Result<String, _>>();
-        text.ok().filter(|_| odd.is_empty()).ok_or_else(|| problem(1, "invalid UTF-16; save the file as UTF-8"))
-    };
-    match bytes {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        [0, ..] | [_, 0, ..] => {
-            Err(problem(1, "binary data, or UTF-16 without a byte order mark; save the file as UTF-8"))
-        }
-        _ => str::from_utf8(bytes).map(|text| text.trim_start_matches('\u{feff}').to_owned()).map_err(|error| {
-            let line = bytes[..error.valid_up_to()].split(|byte| *byte == b'\n').count();
-            problem(line, "invalid UTF-8; save the file as UTF-8")
-        }),
+    let (text, _, is_malformed) = encoding_rs::UTF_8.decode(bytes);
+    if is_malformed || text.contains('\0') {
+        let line = text.split(['\0', char::REPLACEMENT_CHARACTER]).next().unwrap_or_default().split('\n').count();
+        return Err(problem(line, "this is neither UTF-8 nor UTF-16 with a byte order mark; save the file as UTF-8"));
     }
+    Ok(text.trim_start_matches('\u{feff}').to_owned())
 }
 
 /// Parses the file's one document. Empty documents around it are skipped.

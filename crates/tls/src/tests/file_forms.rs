@@ -27,6 +27,8 @@ fn encoding_and_layout_do_not_change_what_is_read() {
     }
     for encode in [u16::to_le_bytes, u16::to_be_bytes] {
         assert_eq!(read(&format!("\u{feff}{text}").encode_utf16().flat_map(encode).collect::<Vec<_>>()), expected);
+        let unmarked: Vec<u8> = text.encode_utf16().flat_map(encode).collect();
+        assert!(pem::certificates(&unmarked).unwrap_err().contains("UTF-16 without a byte order mark"));
     }
     assert_eq!(pem::certificates(format!("# {text}").as_bytes()).unwrap(), expected.0[1..], "commented out");
 }

@@ -24,6 +24,18 @@ fn an_error_late_in_a_file_has_its_line() {
 }
 
 #[test]
+fn utf16_without_a_byte_order_mark_must_be_named() {
+    let text = "id\nкафе\n";
+    for (name, bytes) in [("utf-16le", utf16(text, u16::to_le_bytes)), ("utf-16be", utf16(text, u16::to_be_bytes))] {
+        let mut options = options(Csv, "id");
+        assert!(import(&bytes, &options).contains("--encoding utf-16le, utf-16be"));
+        let expected = import(text, &options);
+        options.encoding = Some(name.into());
+        assert_eq!(import(&bytes, &options), expected);
+    }
+}
+
+#[test]
 fn other_encodings_must_be_named() {
     let text = b"id\ncaf\xe9\n";
     let mut options = options(Csv, "id");

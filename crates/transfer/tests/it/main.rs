@@ -72,8 +72,6 @@ fn saved_forms(text: &str) -> Vec<(&'static str, Vec<u8>)> {
         ("CRLF", crlf.clone().into()),
         ("UTF-16LE", utf16(&format!("\u{feff}{crlf}"), u16::to_le_bytes)),
         ("UTF-16BE", utf16(&with_bom, u16::to_be_bytes)),
-        ("UTF-16LE without a BOM", utf16(text, u16::to_le_bytes)),
-        ("UTF-16BE without a BOM", utf16(text, u16::to_be_bytes)),
         ("no final newline", text.trim_end_matches('\n').into()),
         ("blank lines", format!("\n \n{text}\n  \n\n").into()),
         ("gzip", gzip(text)),

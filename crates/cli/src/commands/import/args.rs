@@ -54,7 +54,7 @@ pub struct ImportArgs {
     #[arg(long, value_enum, default_value = "restore", value_name = "ACTION")]
     leases: Leases,
 
-    /// Character encoding, such as windows-1252 [default: UTF-8 or UTF-16, by content]
+    /// Character encoding, such as windows-1252 [default: UTF-8, or UTF-16 with a byte order mark]
     #[arg(long, value_name = "NAME")]
     encoding: Option<String>,
 

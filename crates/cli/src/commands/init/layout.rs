@@ -179,7 +179,7 @@ impl Drop for Layout {
 pub(super) fn random_hex<const N: usize>() -> Result<String, CliError> {
     let mut bytes = [0; N];
     aws_lc_rs::rand::fill(&mut bytes).map_err(|_| CliError::failed("the system provides no random numbers"))?;
-    Ok(bytes.map(|byte| format!("{byte:02x}")).concat())
+    Ok(data_encoding::HEXLOWER.encode(&bytes))
 }
 
 fn name(text: &str) -> Result<Name, CliError> {

@@ -88,8 +88,5 @@ fn migration_error(config: &Config) -> Error {
 
 /// Quotes a word for a POSIX shell.
 fn quote(word: &str) -> String {
-    if word.chars().all(|c| c.is_ascii_alphanumeric() || "_-./:,=@+".contains(c)) {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', r"'\''"))
+    shlex::Quoter::new().allow_nul(true).quote(word).expect("only a NUL cannot be quoted").into_owned()
 }
