@@ -35,7 +35,7 @@ mod text;
 
 pub use error::{Error, Finding, Problems};
 pub use export::{ExportFormat, Output, Writer};
-pub use options::{Backslashes, Cells, ImportFormat, ImportOptions, Quotes};
+pub use options::{Backslashes, Cells, ImportFormat, ImportOptions, Quotes, TotalRow};
 pub use record::{Lease, Location, Record, display_key};
 pub use spool::Records;
 pub use stage::{Staged, stage, stage_with_limit};

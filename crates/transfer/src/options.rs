@@ -44,6 +44,16 @@ pub enum Cells {
     Literal,
 }
 
+/// What becomes of a table's last row if its key is a word like `Total`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum TotalRow {
+    /// It sums up the rows above it, and is left out.
+    Skip,
+    /// It is a record like the others.
+    Import,
+}
+
 /// How many times cqlsh escaped the backslashes and control characters in a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
@@ -78,6 +88,8 @@ pub struct ImportOptions {
     pub quotes: Option<Quotes>,
     /// The cells of a CSV file without key fields. By default they are encoded if it has all columns of an export.
     pub cells: Option<Cells>,
+    /// The meaning of a last row that looks like a total. By default such a file is rejected.
+    pub total_row: Option<TotalRow>,
     /// Accepts leases whose TTL the input does not record. The caller cannot grant those again.
     pub allows_unknown_ttl: bool,
     /// Accepts a DynamoDB scan or an etcdctl response that says that more keys follow, and drops Consul's flags.

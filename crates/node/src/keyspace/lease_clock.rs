@@ -173,6 +173,7 @@ impl LeaseClock {
             leading.due.iter().take_while(|(due, _)| *due <= now).take(max).map(|(_, id)| *id).collect();
         for id in &due {
             if let Some(mut entry) = leading.leases.get(id).copied() {
+                debug_assert!(entry.deadline <= now, "INVARIANT(lease-early): {id:?} has time left");
                 entry.due = now + self.retry_interval;
                 leading.update(*id, entry);
             }

@@ -98,6 +98,7 @@ impl Waiters {
         let applied_term = inner.applied_term;
         match inner.batches.get_mut(&first_seq) {
             Some(batch) if term >= applied_term => {
+                debug_assert!(batch.sent_in.is_none(), "INVARIANT(once): the batch may already be in the log");
                 batch.sent_in = Some(term);
                 batch.sent = Instant::now();
                 Mark::Send
@@ -155,6 +156,8 @@ impl Waiters {
     /// Delivers the results of an applied batch to its waiters.
     pub(super) fn resolve(&self, first_seq: u64, commands: Vec<AppliedCommand>, times: ApplyTimes) {
         let Some(batch) = self.inner.lock().batches.remove(&first_seq) else { return };
+        debug_assert!(batch.sent_in.is_some(), "INVARIANT(once): an applied batch was about to be resent");
+        debug_assert_eq!(batch.waiters.len(), commands.len(), "each command has one caller");
         let sent = batch.sent;
         let stages = stages(batch.sent, times);
         for (waiter, command) in batch.waiters.into_iter().zip(commands) {

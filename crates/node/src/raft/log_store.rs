@@ -1,7 +1,7 @@
 //! Implements openraft's log storage as a thin layer over the node-wide WAL.
 //!
 //! As openraft requires, an appended entry is readable immediately. Only `save_vote` waits for the disk; all other
-//! writes are queued in order.
+//! writes are queued in order. A write that would break an invariant fails, which stops the replica with its log intact.
 
 use super::codec;
 use super::durable_marks::DurableMarks;
@@ -48,6 +48,31 @@ impl LogStore {
             index: id.index,
             body: stamp.unwrap_or_else(|| codec::entry_to_body(entry)),
         })
+    }
+
+    /// INVARIANT(once): terms never decrease in the log. Otherwise a resent batch could be applied twice.
+    fn check_terms(&self, entries: &[LogEntry]) -> io::Result<()> {
+        let mut previous = self.log.state().last.map_or(0, |(term, _)| term);
+        for LogEntry { term, index, .. } in entries {
+            if *term < previous {
+                return Err(io::Error::other(format!("entry {index} of term {term} would follow term {previous}")));
+            }
+            previous = *term;
+        }
+        Ok(())
+    }
+
+    /// INVARIANT(committed-stays): Raft replaces only entries that this replica does not know to be committed.
+    fn check_uncommitted_after(&self, last_kept: Option<u64>) -> io::Result<()> {
+        let state = self.log.state();
+        let committed = state.committed.as_ref().map(codec::log_id_from_bytes).transpose()?.map(|id| id.index());
+        let [purged, last] = [state.purged, state.last].map(|position| position.map(|(_, index)| index));
+        match committed.min(last) {
+            Some(index) if Some(index) > last_kept.max(purged) => {
+                Err(io::Error::other(format!("the committed entry {index} would be truncated")))
+            }
+            Some(_) | None => Ok(()),
+        }
     }
 
     pub(super) fn read(&self, from: u64, to: u64, bytes_max: u64) -> io::Result<Vec<Entry>> {
@@ -125,6 +150,7 @@ impl RaftLogStorage<Types> for LogStore {
         I::IntoIter: OptionalSend,
     {
         let entries = entries.into_iter().map(|entry| self.encode(&entry)).collect::<io::Result<Vec<_>>>()?;
+        self.check_terms(&entries)?;
         let last = entries.last().map(|entry| LogId { term: Term::new(entry.term), index: entry.index });
         let early_commit = self.early_commit.clone();
         let durable = self.durable.clone();
@@ -141,7 +167,9 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn truncate_after(&mut self, last_log_id: Option<RaftLogId>) -> Result<(), io::Error> {
-        self.log.truncate_after(last_log_id.map(|id| id.index())).map_err(io::Error::other)
+        let last_kept = last_log_id.map(|id| id.index());
+        self.check_uncommitted_after(last_kept)?;
+        self.log.truncate_after(last_kept).map_err(io::Error::other)
     }
 
     async fn purge(&mut self, log_id: RaftLogId) -> Result<(), io::Error> {

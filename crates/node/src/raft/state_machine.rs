@@ -164,6 +164,10 @@ impl<H: ApplyHooks> StateMachine<H> {
     /// Applies one entry and makes it visible.
     pub(super) fn apply_entry(&self, entry: &Entry, began: Instant) -> io::Result<()> {
         let log_id = LogId::from(entry.log_id);
+        // INVARIANT(once): this is a fault of this replica and not of the log, so the others continue.
+        if let Some(last) = codec::last_of(self.store.applied()).filter(|last| last.index >= log_id.index) {
+            return Err(self.fail(format!("log entry {} would be applied after entry {}", log_id.index, last.index)));
+        }
         let applied = codec::applied_of(log_id);
         let times = ApplyTimes { durable: self.durable.take(log_id.index), began, buffer_ready: Instant::now() };
         match &entry.payload {
@@ -278,6 +282,10 @@ impl<H: ApplyHooks> StateMachine<H> {
                     let delta = quorate_core::try_changes(&writer, caller, command).map_err(|e| self.fail(e))?;
                     (delta.is_ok(), None, delta.unwrap_or_default())
                 };
+                debug_assert!(
+                    succeeded || delta.records.is_empty(),
+                    "INVARIANT(revision-step): a rejected command adds no revision"
+                );
                 system.extend(delta.system.iter().cloned());
                 let committed = writer.commit_shared(delta, applied);
                 if succeeded && let Command::Txn(txn) = command {

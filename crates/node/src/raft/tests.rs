@@ -7,12 +7,13 @@ use super::handle::RaftGroup;
 use super::log_store::LogStore;
 use super::options::{RaftOptions, raft_config};
 use super::state_machine::{AppliedBatch, ApplyHooks, ApplyTimes, StateMachine};
-use super::types::{LogId, MemberNode, Types};
+use super::types::{Entry, LogId, MemberNode, Types};
 use crate::common::ids::KeyspaceId;
 use crate::peer::Peers;
 use futures::FutureExt;
 use openraft::StorageError;
-use openraft::storage::RaftStateMachine;
+use openraft::entry::RaftEntry;
+use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
 use openraft::testing::log::{StoreBuilder, Suite};
 use quorate_core::codec::BatchEncoder;
 use quorate_core::{Caller, Command, DeleteRange, GroupId, KeyRange, MemberId, Op, Revision, SystemChange, Term, Txn};
@@ -89,6 +90,35 @@ fn state_machine(hooks: TestHooks) -> StateMachine<TestHooks> {
 #[tokio::test(flavor = "multi_thread")]
 async fn log_and_state_machine_pass_openrafts_suite() {
     Suite::test_all(Builder).await.unwrap();
+}
+
+fn blank(term: u64, index: u64) -> Entry {
+    Entry::new_blank(codec::log_id(term, index))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_log_refuses_an_entry_of_an_earlier_term() {
+    let (_directory, mut log, _) = Builder.build().await.unwrap();
+    log.blocking_append([blank(2, 1)]).await.unwrap();
+    let error = log.blocking_append([blank(1, 2)]).await.unwrap_err();
+    assert!(error.to_string().contains("entry 2 of term 1 would follow term 2"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_log_refuses_to_truncate_a_committed_entry() {
+    let (_directory, mut log, _) = Builder.build().await.unwrap();
+    log.blocking_append([blank(1, 1), blank(1, 2), blank(1, 3)]).await.unwrap();
+    log.save_committed(Some(codec::log_id(1, 2))).await.unwrap();
+    log.truncate_after(Some(codec::log_id(1, 1))).await.unwrap_err();
+    log.truncate_after(Some(codec::log_id(1, 2))).await.unwrap();
+    assert_eq!(log.get_log_state().await.unwrap().last_log_id, Some(codec::log_id(1, 2)));
+}
+
+#[tokio::test]
+#[should_panic(expected = "log entry 1 would be applied after entry 1")]
+async fn a_repeated_entry_is_fatal() {
+    let entries = [blank(1, 1), blank(1, 1)].map(|entry| Ok((entry, None)));
+    let _ = state_machine(TestHooks::default()).apply(futures::stream::iter(entries)).await;
 }
 
 /// The leader's heartbeats run as tasks, and a small machine has only one worker thread.

@@ -16,7 +16,7 @@ use crate::export::cell;
 use crate::export::fields::{COLUMNS, Fields, NEEDS_KEY};
 use crate::limit::RecordLimit;
 use crate::text::Text;
-use crate::{Backslashes, Cells, ImportOptions, Record, display_key};
+use crate::{Backslashes, Cells, ImportOptions, Record, TotalRow, display_key};
 use header::{Layout, check_width, same_name};
 use quotes::QuoteCheck;
 use row_numbers::RowNumbers;
@@ -54,7 +54,8 @@ pub(crate) fn read(
     let has_quoted_header = layout.has_header && rows.next()?.is_some_and(|header| header.has_quoted_cell);
     let mut quotes =
         QuoteCheck::new(table.dialect, has_quoted_header || options.quotes.is_some() || backslashes.is_some());
-    let mut total_line = None;
+    // A row that looks like a total waits until the next one shows that it is not the last.
+    let mut total = None;
     // `--columns` with an empty name asks to skip that column, and an export needs only its own.
     let mut row_numbers = (options.columns.is_empty() && !table.is_certain_export).then(RowNumbers::default);
     while let Some(row) = rows.next()? {
@@ -63,12 +64,20 @@ pub(crate) fn read(
         if let Some(row_numbers) = &mut row_numbers {
             row_numbers.add(&table.names, row, collector)?;
         }
-        let record = table.record(row);
-        total_line = record.as_ref().is_ok_and(is_total).then_some(row.line).filter(|_| !table.is_export);
-        collector.add(collector.at(row.line), record)?;
+        if let Some((line, record)) = total.take() {
+            collector.add(collector.at(line), Ok(record))?;
+        }
+        match table.record(row) {
+            Ok(record) if !table.is_export && is_total(&record) => total = Some((row.line, record)),
+            record => collector.add(collector.at(row.line), record)?,
+        }
     }
-    if let Some(line) = total_line {
-        collector.warn(collector.at(line), "the last row looks like a total, but is imported as a record".to_owned());
+    match (total, options.total_row) {
+        (Some((line, _)), None) => {
+            return Err(Stop::at(line, "the last row looks like a total; pass --total-row skip or --total-row import"));
+        }
+        (Some((line, record)), Some(TotalRow::Import)) => collector.add(collector.at(line), Ok(record))?,
+        (Some(_), Some(TotalRow::Skip)) | (None, _) => {}
     }
     quotes.finish(table.is_certain_export)
 }

@@ -2,7 +2,7 @@
 
 use expect_test::expect;
 use quorate_transfer::ImportFormat::Csv;
-use quorate_transfer::Quotes;
+use quorate_transfer::{Quotes, TotalRow};
 
 use crate::{import, import_every_form, options, records};
 
@@ -71,10 +71,15 @@ fn skipped_text_is_reported() {
 }
 
 #[test]
-fn a_total_row_is_pointed_out() {
-    let output = import("id,n\nsum,1\nb,2\nTotal,3\n", &options(Csv, "id"));
-    assert!(output.starts_with("warning: f, line 4: the last row looks like a total"), "{output}");
-    assert_eq!(records(&output).len(), 3);
+fn a_total_row_needs_a_decision() {
+    let text = "id,n\nsum,1\nb,2\nTotal,3\n";
+    let mut options = options(Csv, "id");
+    let output = import(text, &options);
+    assert!(output.contains("f, line 4: the last row looks like a total; pass --total-row"), "{output}");
+    for (decision, count) in [(TotalRow::Skip, 2), (TotalRow::Import, 3)] {
+        options.total_row = Some(decision);
+        assert_eq!(records(&import(text, &options)).len(), count);
+    }
 }
 
 #[test]

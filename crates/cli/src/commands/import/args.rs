@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use clap::{Args, ValueEnum};
 use quorate_admin::import::{self, Importer};
-use quorate_transfer::{Backslashes, Cells, ImportFormat, ImportOptions, Quotes};
+use quorate_transfer::{Backslashes, Cells, ImportFormat, ImportOptions, Quotes, TotalRow};
 
 use crate::context::Context;
 use crate::error::CliError;
@@ -82,6 +82,10 @@ pub struct ImportArgs {
     #[arg(long, value_enum, value_name = "MEANING")]
     cells: Option<CellSyntax>,
 
+    /// What to do with a last CSV row whose key is a word like Total [default: reject the file]
+    #[arg(long, value_enum, value_name = "ACTION")]
+    total_row: Option<Totals>,
+
     /// Import a scan that lacks pages, a response that --limit cut short, or Consul's keys without their flags
     #[arg(long)]
     allow_incomplete: bool,
@@ -116,6 +120,12 @@ enum Quoting {
 enum CellSyntax {
     Encoded,
     Literal,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum Totals {
+    Skip,
+    Import,
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -185,6 +195,10 @@ impl ImportArgs {
         options.columns.clone_from(&self.columns);
         options.header_line = self.header_line;
         options.allows_incomplete = self.allow_incomplete;
+        options.total_row = self.total_row.map(|totals| match totals {
+            Totals::Skip => TotalRow::Skip,
+            Totals::Import => TotalRow::Import,
+        });
         options.backslashes = self.backslashes.map(|escaping| match escaping {
             Escaping::Single => Backslashes::Single,
             Escaping::Double => Backslashes::Double,

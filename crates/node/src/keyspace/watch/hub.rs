@@ -54,6 +54,14 @@ impl WatchHub {
         if revision <= state.published {
             return;
         }
+        debug_assert!(
+            records.windows(2).all(|pair| pair[0].rev < pair[1].rev && pair[1].rev.main <= pair[0].rev.main.next()),
+            "INVARIANT(watch-no-gap): the records must be in order, and skip no revision"
+        );
+        debug_assert!(
+            records.last().is_none_or(|record| record.rev.main <= revision),
+            "INVARIANT(watch-atomic): a record is published with its revision"
+        );
         let is_contiguous = records.first().is_some_and(|record| record.rev.main == state.published.next());
         if !is_contiguous {
             state.send_to_history(revision);
