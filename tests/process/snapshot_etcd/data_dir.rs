@@ -225,7 +225,7 @@ async fn the_printed_command_migrates_a_directory_that_etcd_has_used() {
         ]);
         assert_eq!(checksums(&dir), before);
         let command = error.split('`').find(|part| part.starts_with("quorate snapshot ")).expect(&error);
-        assert!(command.contains(&format!("--initial-cluster=m0={}", cluster.peer_url(0))), "{command}");
+        assert!(command.contains(&format!("--initial-cluster='m0={}'", cluster.peer_url(0))), "{command}");
         let script = format!("quorate() {{ \"$0\" \"$@\"; }}; {command}");
         let output = Command::new("sh").args(["-c", &script]).arg(quorate.binary()).output().unwrap();
         assert!(output.status.success(), "{output:?}");

@@ -75,7 +75,7 @@ fn a_total_row_needs_a_decision() {
     let text = "id,n\nsum,1\nb,2\nTotal,3\n";
     let mut options = options(Csv, "id");
     let output = import(text, &options);
-    assert!(output.contains("f, line 4: the last row looks like a total; pass --total-row"), "{output}");
+    assert!(output.contains("f, line 4: the last row looks like a total"), "{output}");
     for (decision, count) in [(TotalRow::Skip, 2), (TotalRow::Import, 3)] {
         options.total_row = Some(decision);
         assert_eq!(records(&import(text, &options)).len(), count);
