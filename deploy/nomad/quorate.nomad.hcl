@@ -179,6 +179,7 @@ job "quorate" {
           "--listen-metrics-urls=http://${NOMAD_ADDR_metrics}",
           "--auto-compaction-retention=1h",
           "--drain-delay=5s",
+          "--memory-mib=${NOMAD_MEMORY_LIMIT}",
         ], local.backup_args, local.encryption_args)
       }
 

@@ -10,6 +10,7 @@ mod certificates;
 mod check_health;
 mod command_line;
 mod compression;
+mod containers;
 mod contexts;
 mod crash;
 mod disaster;

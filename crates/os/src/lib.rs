@@ -6,6 +6,8 @@
 //! Internal: these items may change in any release.
 
 #[cfg(feature = "system")]
+pub mod disk;
+#[cfg(feature = "system")]
 pub mod files;
 #[cfg(all(feature = "system", target_os = "linux"))]
 mod linux;

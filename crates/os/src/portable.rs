@@ -62,6 +62,15 @@ pub fn abstract_socket(_name: &[u8]) -> io::Result<SocketAddr> {
     Err(io::Error::new(io::ErrorKind::Unsupported, "only Linux has abstract sockets"))
 }
 
+/// Always unknown.
+pub fn allowed_threads() -> Option<u64> {
+    None
+}
+
+pub(crate) fn may_use_reserved_blocks(_path: &std::path::Path) -> bool {
+    false
+}
+
 /// The machine's memory, if it is known.
 pub fn allowed_memory_bytes() -> Option<u64> {
     let output = Command::new("/usr/sbin/sysctl").args(["-n", "hw.memsize"]).output().ok()?;

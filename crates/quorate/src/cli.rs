@@ -416,6 +416,7 @@ pub fn run(invocation: Invocation) -> Result<(), CliError> {
         .build()
         .map_err(|error| CliError::failed(format!("cannot start: {error}")))?;
     let Invocation { command, mut context } = invocation;
+    quorate_cli::signals::end_first_process().map_err(|error| CliError::failed(format!("cannot start: {error}")))?;
     if context.has_flag("keyspace") && context.named_keyspace().is_some() && command.is_offline() {
         return Err(CliError::usage("--keyspace does not apply to this command, which sends no requests to a cluster"));
     }

@@ -73,6 +73,8 @@ pub struct Metrics {
     pub versions: u64,
     /// Estimated memory used by the index.
     pub index_bytes: u64,
+    /// Leases that have not been revoked.
+    pub leases: u64,
     /// The newest revision.
     pub revision: Revision,
     /// The oldest readable revision.
@@ -398,10 +400,12 @@ impl Store {
         let (cache_hits, cache_misses) = generation.cache.counts();
         let tail_bytes = generation.write_buffer.read().bytes() as u64;
         let cache_bytes = generation.cache.bytes();
+        let leases = generation.system.read().tables.leases.len() as u64;
         Metrics {
             keys: index.live_keys,
             versions: index.versions,
             index_bytes: index.bytes,
+            leases,
             revision,
             compacted,
             records_compacted: self.records_compacted.load(Ordering::Relaxed),

@@ -441,6 +441,11 @@ impl GroupLog {
         Some(state.first_index + count.checked_sub(1)?)
     }
 
+    /// [`WalOptions::disk_bytes`](crate::WalOptions::disk_bytes).
+    pub fn disk_bytes(&self) -> Option<u64> {
+        self.shared().options.disk_bytes
+    }
+
     /// Gives the size of the sealed segments from an entry's onward. `None` if the log has no other group.
     fn entry_age(&self) -> Option<impl Fn(&Entry) -> u64> {
         let shared = self.shared();

@@ -18,6 +18,8 @@ pub struct WalOptions {
     pub dir: PathBuf,
     /// Nominal segment size, from 1 KiB to 1 GiB. A segment exceeds it only to fit a single oversized record.
     pub segment_bytes: u64,
+    /// The size of the file system, if known, which the log reports to its groups.
+    pub disk_bytes: Option<u64>,
     /// Size limit of the entry cache, shared by all groups. The oldest durable entries are evicted first.
     pub cache_bytes: u64,
     /// Size limit of the write queue, at most 1 GiB. `append` waits while the queue is full.
@@ -44,6 +46,7 @@ impl WalOptions {
         WalOptions {
             dir: dir.into(),
             segment_bytes: 64 << 20,
+            disk_bytes: None,
             cache_bytes: 64 << 20,
             queue_bytes: 32 << 20,
             recycled_segments_max: 4,

@@ -24,7 +24,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("quorate-wal", &["quorate-compression", "quorate-sabotage"]),
     ("quorate-tls", &["quorate-os"]),
     ("quorate-endpoint", &["quorate-os", "quorate-tls"]),
-    ("quorate-storage", &["quorate-compression", "quorate-core", "quorate-sabotage"]),
+    ("quorate-storage", &["quorate-compression", "quorate-core", "quorate-os", "quorate-sabotage"]),
     (
         "quorate-node",
         &[

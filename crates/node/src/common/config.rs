@@ -12,6 +12,15 @@ use std::time::Duration;
 pub const REQUEST_BYTES_MAX: usize = quorate_wal::RECORD_BODY_BYTES_MAX as usize / 2;
 
 pub(crate) const WAL_KEEP_BYTES_DEFAULT: u64 = 64 << 20;
+pub(crate) const WAL_SEGMENT_BYTES_DEFAULT: u64 = 64 << 20;
+
+/// A size of the WAL. Its default shrinks to the share of a small disk, in whole MiB, but a chosen size stays.
+pub(crate) fn fitted(bytes: u64, default_bytes: u64, share_bytes: Option<u64>) -> u64 {
+    match share_bytes {
+        Some(share) if bytes == default_bytes => bytes.min((share >> 20).max(1) << 20),
+        Some(_) | None => bytes,
+    }
+}
 
 /// Larger than any count or size that is reached in practice, but safe to multiply and to use as semaphore permits.
 const LIMIT_MAX: usize = usize::MAX >> (usize::BITS / 8);
@@ -253,7 +262,7 @@ impl Default for Config {
             record_cache_bytes: 32 << 20,
             tail_bytes_max: 32 << 20,
             flush_interval: Duration::from_secs(5),
-            wal_segment_bytes: 64 << 20,
+            wal_segment_bytes: WAL_SEGMENT_BYTES_DEFAULT,
             wal_keep_bytes: WAL_KEEP_BYTES_DEFAULT,
             quota_bytes: 0,
             index_bytes_max: quorate_os::allowed_memory_bytes().map_or(u64::MAX, |bytes| bytes / 2),

@@ -1,6 +1,6 @@
 //! Translates the configuration into WAL options and an open store.
 
-use crate::common::config::Config;
+use crate::common::config::{Config, WAL_SEGMENT_BYTES_DEFAULT, fitted};
 use crate::common::error::Error;
 use crate::data_dir::encryption::{Ciphers, with_ciphers};
 use crate::data_dir::error::DataDirError;
@@ -26,8 +26,10 @@ pub(crate) fn wal_dir(config: &Config) -> PathBuf {
 
 pub(crate) fn wal_options(config: &Config, dir: PathBuf, identity: &DataIdentity, env: &Arc<dyn Env>) -> WalOptions {
     let clock = env.clone();
+    let disk_bytes = env.disk_bytes(&dir);
     WalOptions {
-        segment_bytes: config.wal_segment_bytes,
+        segment_bytes: fitted(config.wal_segment_bytes, WAL_SEGMENT_BYTES_DEFAULT, disk_bytes.map(|bytes| bytes / 32)),
+        disk_bytes,
         cache_bytes: WAL_CACHE_BYTES,
         no_fsync: config.unsafe_no_fsync,
         node_nonce: identity.data_dir_id,

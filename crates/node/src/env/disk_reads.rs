@@ -9,7 +9,7 @@ use std::cell::Cell;
 use tokio::sync::Semaphore;
 
 /// Further reads wait without a thread, so a hung disk cannot use up the runtime's blocking threads.
-static THREADS: Semaphore = Semaphore::const_new(64);
+static THREADS: Semaphore = Semaphore::const_new(16);
 
 thread_local! {
     static ALLOWS_HANDOFF: Cell<bool> = const { Cell::new(false) };

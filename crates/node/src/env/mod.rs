@@ -164,6 +164,11 @@ pub trait Env: Send + Sync + 'static {
     /// Runs a future that blocks on disk I/O or computation for a long time. In production it gets its own thread.
     fn spawn_dedicated(&self, name: &'static str, task: BoxFuture<()>);
 
+    /// The size of the file system that holds `path`, or will once it is created, if that is known.
+    fn disk_bytes(&self, _path: &Path) -> Option<u64> {
+        None
+    }
+
     /// Ends the process after an unrecoverable failure, such as an fsync error or corruption of acknowledged data. In
     /// production it logs and aborts.
     fn fatal(&self, reason: &str);

@@ -239,18 +239,25 @@ impl Env for OsEnv {
 
     fn spawn_dedicated(&self, name: &'static str, task: BoxFuture<()>) {
         // Use a separate runtime for timers, because the task may still have to write after the caller's has shut down.
-        let run = move || {
-            let runtime = Builder::new_current_thread().enable_time().build();
-            runtime.map(|runtime| runtime.block_on(task))
+        let task = Arc::new(Mutex::new(Some(task)));
+        let run = move || match (task.lock().take(), Builder::new_current_thread().enable_time().build()) {
+            (Some(task), Ok(runtime)) => runtime.block_on(task),
+            (_, Err(error)) => tracing::error!(%error, name, "cannot start the runtime of a dedicated thread"),
+            (None, Ok(_)) => {}
         };
-        let spawned = std::thread::Builder::new().name(name.into()).spawn(move || {
-            if let Err(error) = run() {
-                tracing::error!(%error, name, "cannot start the runtime of a dedicated thread");
+        let Err(error) = std::thread::Builder::new().name(name.into()).spawn(run.clone()) else { return };
+        match Handle::try_current() {
+            Ok(runtime) => {
+                tracing::warn!(%error, name, "cannot start a thread, so its work waits for one; raise the limit on threads");
+                runtime.spawn_blocking(run);
             }
-        });
-        if let Err(error) = spawned {
-            self.fatal(&format!("cannot start thread {name}: {error}; raise the process limit (ulimit -u)"));
+            Err(_) => self.fatal(&format!("cannot start thread {name}: {error}; raise the process limit (ulimit -u)")),
         }
+    }
+
+    fn disk_bytes(&self, path: &Path) -> Option<u64> {
+        let space = path.ancestors().chain([Path::new(".")]).find_map(|path| quorate_os::disk::space(path).ok());
+        space?.map(|space| space.total_bytes)
     }
 
     fn fatal(&self, reason: &str) {

@@ -4,7 +4,7 @@
 //! are few but old, which would keep everything that the others have written since.
 
 use super::Group;
-use crate::common::config::{Config, WAL_KEEP_BYTES_DEFAULT};
+use crate::common::config::{Config, WAL_KEEP_BYTES_DEFAULT, fitted};
 use quorate_sabotage::rarely;
 use quorate_storage::DiskSpace;
 
@@ -29,6 +29,11 @@ impl LogRetention {
         Self { configured_bytes: config.wal_keep_bytes, may_grow }
     }
 
+    fn on_disk_of(self, disk_bytes: Option<u64>) -> Self {
+        let share = disk_bytes.map(|bytes| bytes / 8);
+        Self { configured_bytes: fitted(self.configured_bytes, WAL_KEEP_BYTES_DEFAULT, share), ..self }
+    }
+
     fn bytes(self, stored_bytes: u64, spare_disk_bytes: u64) -> u64 {
         let grown = (stored_bytes / 4).min(spare_disk_bytes / 8).min(GROWN_LOG_BYTES_MAX);
         if self.may_grow { self.configured_bytes.max(grown) } else { self.configured_bytes }
@@ -40,7 +45,10 @@ impl Group {
     pub(crate) fn log_keep_bytes(&self) -> u64 {
         let store = &self.state.store;
         let spare_disk_bytes = store.last_engine_disk().map_or(0, DiskSpace::spare_bytes);
-        self.options.log_retention.bytes(store.last_engine_usage().used_bytes, spare_disk_bytes)
+        self.options
+            .log_retention
+            .on_disk_of(self.log.disk_bytes())
+            .bytes(store.last_engine_usage().used_bytes, spare_disk_bytes)
     }
 
     /// The last entry that keeps too many old segments of the shared WAL, if any does.

@@ -1,18 +1,39 @@
 //! The facilities of Linux.
 
+mod cgroups;
 mod memory;
 mod process_stats;
 
 pub use memory::{allowed_memory_bytes, lock_memory};
 pub use process_stats::{memory_report, process_stats, thread_stats};
 
-use rustix::process::{Signal, getpid, set_child_subreaper, set_parent_process_death_signal};
+use rustix::process::{
+    Resource, Signal, geteuid, getpid, getrlimit, set_child_subreaper, set_parent_process_death_signal,
+};
 use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::AsFd;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::SocketAddr;
+use std::path::Path;
+use std::sync::LazyLock;
 use std::time::Duration;
+
+/// The most threads that the process's cgroups and its `ulimit -u` allow, if they have a limit.
+pub fn allowed_threads() -> Option<u64> {
+    let pids = cgroups::Controller { name: "pids", files_v1: &["pids.max"], files_v2: &["pids.max"] };
+    getrlimit(Resource::Nproc).current.into_iter().chain(pids.limit()).min()
+}
+
+/// Whether `path` is on ext4, which keeps blocks for root, and this process is root outside any user namespace.
+pub(crate) fn may_use_reserved_blocks(path: &Path) -> bool {
+    const EXT4_MAGIC: u16 = 0xef53;
+    static IS_ROOT: LazyLock<bool> = LazyLock::new(|| {
+        let users = std::fs::read_to_string("/proc/self/uid_map").unwrap_or_default();
+        geteuid().is_root() && users.split_whitespace().eq(["0", "0", "4294967295"])
+    });
+    *IS_ROOT && rustix::fs::statfs(path).is_ok_and(|stats| u16::try_from(stats.f_type) == Ok(EXT4_MAGIC))
+}
 
 /// Closes a TCP connection whose peer has accepted no data for `timeout`.
 pub fn set_unresponsive_timeout(socket: impl AsFd, timeout: Duration) -> io::Result<()> {

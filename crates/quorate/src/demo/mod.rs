@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use quorate_cli::error::CliError;
 use quorate_cli::output::print_line;
-use tokio::signal::unix::{SignalKind, signal};
+use quorate_cli::signals::Signals;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
@@ -128,24 +128,21 @@ impl Demo {
     }
 
     async fn run(mut self) -> Result<(), CliError> {
-        let failed = |error: io::Error| CliError::failed(format!("cannot listen for signals: {error}"));
-        let mut interrupt = signal(SignalKind::interrupt()).map_err(failed)?;
-        let mut terminate = signal(SignalKind::terminate()).map_err(failed)?;
+        let mut signals = Signals::new()?;
         print_line(format_args!("Starting {} members in {}", self.layout.members.len(), self.layout.dir.display()))?;
         let leader_hint = tokio::time::sleep(LEADER_HINT_DELAY);
         tokio::pin!(leader_hint);
         let outcome = loop {
             tokio::select! {
                 Some(event) = self.events.recv() => if let Err(error) = self.narrate(event) { break Err(error) },
-                _ = interrupt.recv() => break Ok(()),
-                _ = terminate.recv() => break Ok(()),
+                () = signals.next() => break Ok(()),
                 () = &mut leader_hint, if !self.introduced && !leader_hint.is_elapsed() => {
                     let logs = self.layout.dir.join("*.log");
                     print_line(format_args!("No leader has been elected yet. Check the logs: {}", logs.display()))?;
                 }
             }
         };
-        let stopped = self.stop(&mut interrupt).await;
+        let stopped = self.stop(&mut signals).await;
         outcome.and(stopped)
     }
 
@@ -209,8 +206,8 @@ impl Demo {
         ))
     }
 
-    /// Stops the members and waits for them. A second interrupt kills them.
-    async fn stop(mut self, interrupt: &mut tokio::signal::unix::Signal) -> Result<(), CliError> {
+    /// Stops the members and waits for them. A second signal kills them.
+    async fn stop(mut self, signals: &mut Signals) -> Result<(), CliError> {
         print_line("Stopping")?;
         self.stop.send_replace(true);
         loop {
@@ -219,7 +216,7 @@ impl Demo {
                 // Drain events so that exiting tasks do not block on a full channel.
                 Some(_) = self.events.recv() => {}
                 // Dropping a supervisor kills its process.
-                _ = interrupt.recv() => self.tasks.abort_all(),
+                () = signals.next() => self.tasks.abort_all(),
             }
         }
     }

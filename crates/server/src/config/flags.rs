@@ -459,6 +459,13 @@ pub const FLAGS: &[Flag] = &[
     ),
     used("zone", "", Text, Autopilot, "Failure domain of this member, such as an availability zone or a rack"),
     used("early-commit", "true", Bool, Clustering, "Let distant followers acknowledge writes a round trip sooner"),
+    used(
+        "memory-mib",
+        "0",
+        Integer,
+        Storage,
+        "Memory that the member may use, in MiB, if that is less than its cgroup or the machine has; sizes its limits",
+    ),
     used("storage-engine", "redb", Text, Storage, "Storage engine: redb, sled or memory (not persistent)"),
     used(
         "trash-retention",
@@ -513,7 +520,13 @@ pub const FLAGS: &[Flag] = &[
         Storage,
         "Maximum size of the in-memory write buffer; writes block while it is full",
     ),
-    used("wal-segment-bytes", "67108864", Bytes, Storage, "Size of each WAL segment file"),
+    used(
+        "wal-segment-bytes",
+        "67108864",
+        Bytes,
+        Storage,
+        "Size of each WAL segment file; the default shrinks to 1/32 of a small disk",
+    ),
     used(
         "wal-keep-bytes",
         "67108864",

@@ -478,17 +478,27 @@ const RESPONSE_SHARE: MemoryShare = MemoryShare { divisor: 8, max: (1 << 31) - 1
 const PROPOSALS_SHARE: MemoryShare = MemoryShare { divisor: 16, max: 64 << 20 };
 
 impl MemoryShare {
-    fn bytes(self) -> usize {
-        let bytes =
-            quorate_os::allowed_memory_bytes().map(|bytes| usize::try_from(bytes / self.divisor).unwrap_or(usize::MAX));
-        bytes.map_or(self.max, |bytes| bytes.min(self.max))
+    fn bytes(self, settings: &Settings) -> Result<usize, StartError> {
+        let share = memory_bytes(settings)?.and_then(|bytes| usize::try_from(bytes / self.divisor).ok());
+        Ok(share.map_or(self.max, |bytes| bytes.min(self.max)))
     }
+}
+
+/// The member's memory, from which all default limits follow. `None` if it is neither given nor known.
+fn memory_bytes(settings: &Settings) -> Result<Option<u64>, StartError> {
+    const MIB_MIN: u64 = 64;
+    let given = match settings.integer::<u64>("memory-mib")? {
+        0 => None,
+        1..MIB_MIN => return Err(StartError::config(format!("--memory-mib must be at least {MIB_MIN}"))),
+        mib => Some(mib.saturating_mul(1 << 20)),
+    };
+    Ok(given.into_iter().chain(quorate_os::allowed_memory_bytes()).min())
 }
 
 /// Reads a byte limit. Zero selects `share`, raised if necessary to fit [`REQUESTS_MIN`] maximum-size requests.
 fn bytes_or_share(settings: &Settings, name: &str, share: MemoryShare) -> Result<usize, StartError> {
     match settings.bytes(name)? {
-        0 => Ok(share.bytes().max(REQUESTS_MIN * settings.bytes("max-request-bytes")?)),
+        0 => Ok(share.bytes(settings)?.max(REQUESTS_MIN * settings.bytes("max-request-bytes")?)),
         bytes => Ok(bytes),
     }
 }
@@ -506,7 +516,7 @@ fn record_cache_bytes(settings: &Settings) -> Result<usize, StartError> {
     if !settings.text("record-cache-bytes").is_empty() {
         return settings.bytes("record-cache-bytes");
     }
-    let share = quorate_os::allowed_memory_bytes().map(|memory| DEFAULT_BYTES_MAX.min(memory / 8));
+    let share = memory_bytes(settings)?.map(|memory| DEFAULT_BYTES_MAX.min(memory / 8));
     Ok(share.and_then(|bytes| bytes.try_into().ok()).unwrap_or(Config::default().record_cache_bytes))
 }
 
@@ -558,12 +568,13 @@ fn read_node(settings: &Settings) -> Result<Config, StartError> {
         wal_segment_bytes: settings.integer("wal-segment-bytes")?,
         wal_keep_bytes: settings.integer("wal-keep-bytes")?,
         quota_bytes: settings.integer("quota-backend-bytes")?,
+        index_bytes_max: memory_bytes(settings)?.map_or(u64::MAX, |bytes| bytes / 2),
         alarm_sticky: settings.boolean("alarm-sticky")?,
         txn_ops_max: settings.integer("max-txn-ops")?,
         request_bytes_max: settings.bytes("max-request-bytes")?,
         inflight_bytes_max: bytes_or_share(settings, "max-proposal-bytes", PROPOSALS_SHARE)?,
         answer_bytes_max: bytes_or_share(settings, "max-response-buffer-bytes", MEMORY_SHARE)?
-            .clamp(RESPONSE_SHARE.bytes(), RESPONSE_SHARE.max),
+            .clamp(RESPONSE_SHARE.bytes(settings)?, RESPONSE_SHARE.max),
         waiting_max: at_least_one(settings, "max-waiting-requests")?,
         heavy_max: at_least_one(settings, "max-heavy-tasks")?,
         slow_apply: settings.duration("warning-apply-duration")?,
@@ -571,7 +582,7 @@ fn read_node(settings: &Settings) -> Result<Config, StartError> {
         watch_stream_watchers_max: at_least_one(settings, "max-watchers-per-stream")?,
         watchers_max: at_least_one(settings, "max-watchers")?,
         watch_queue_events_max: at_least_one(settings, "watch-queue-events")?,
-        watch_queues_bytes_max: MEMORY_SHARE.bytes(),
+        watch_queues_bytes_max: MEMORY_SHARE.bytes(settings)?,
         compaction_batch: at_least_one(settings, "compaction-batch-limit")?,
         compaction_pause: settings.duration("compaction-sleep-interval")?,
         initial_corrupt_check_bytes_max: read_initial_corrupt_check(settings)?,

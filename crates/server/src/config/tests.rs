@@ -14,6 +14,14 @@ fn rejection(args: &[&str]) -> String {
 }
 
 #[test]
+fn the_members_memory_sizes_its_limits() {
+    let config = parse(&["--memory-mib=256"]).unwrap();
+    assert_eq!((config.node.index_bytes_max, config.node.record_cache_bytes), (128 << 20, 32 << 20));
+    assert_eq!(config.limits.inflight_bytes_max, 32 << 20);
+    assert!(parse(&["--memory-mib=2"]).unwrap_err().to_string().contains("at least 64"));
+}
+
+#[test]
 fn defaults_match_the_node_defaults() {
     let config = parse(&[]).unwrap();
     config.check_bootstrap().unwrap();

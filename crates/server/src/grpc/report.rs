@@ -3,7 +3,7 @@
 
 use super::context::RequestContext;
 use super::{Rule, SharedState};
-use crate::os::filesystem::Filesystem;
+use crate::os::filesystem;
 use crate::request::method::Method;
 use crate::request::status::status;
 use crate::telemetry::metrics::{Histogram, Traffic};
@@ -91,7 +91,7 @@ fn report(shared: &SharedState, node: &Node) -> pb::MemberReportResponse {
         report.backup = backup.map(|backup| backup());
     }
     for (directory, filesystem) in
-        [("data", Filesystem::of_data(node.config())), ("wal", Filesystem::of_wal(node.config()))]
+        [("data", filesystem::of_data(node.config())), ("wal", filesystem::of_wal(node.config()))]
     {
         let Some(filesystem) = filesystem else { continue };
         let mut disk = pb::DiskUsage::default();

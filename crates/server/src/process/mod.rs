@@ -15,6 +15,7 @@ mod new_data_dir;
 pub mod offline;
 mod owner;
 pub mod panics;
+mod runtime;
 mod server;
 mod tunnel_listener;
 mod url_publisher;

@@ -182,9 +182,16 @@ pub async fn snapshot_hash_with(
     revision: i64,
     progress: impl FnMut(u64, u64) + Send,
 ) -> Result<HashKv, Error> {
-    let scratch = std::env::temp_dir().join(format!("quorate-hash-{:016x}", rand::random::<u64>()));
-    let io_error = |error: std::io::Error| Error::Fatal(format!("{}: {error}", scratch.display()));
-    std::fs::DirBuilder::new().mode(0o700).create(&scratch).map_err(io_error)?;
+    let create_in = |parent: &Path| {
+        let scratch = parent.join(format!("quorate-hash-{:016x}", rand::random::<u64>()));
+        std::fs::DirBuilder::new().mode(0o700).create(&scratch).map(|()| scratch)
+    };
+    // A container with a read-only root can often write only to the volume that holds the snapshot.
+    let temporary = std::env::temp_dir();
+    let scratch = create_in(&temporary).or_else(|error| {
+        let cause = format!("cannot write to {}: {error}; set TMPDIR to a writable directory", temporary.display());
+        create_in(&path.with_file_name("")).map_err(|_| Error::Fatal(cause))
+    })?;
     // Armed only after `create` succeeds, so that an existing directory is never removed.
     let _cleanup = CleanupGuard::for_created(scratch.clone());
     quorate_node::snapshot_hash_with(&OsEnv::new(), path, keyring, Revision::new(revision), &scratch, progress).await

@@ -46,12 +46,7 @@ pub(crate) fn run_with(mut config: ServerConfig, options: &ServerOptions) -> Res
     if config.lock_memory {
         quorate_os::lock_memory().map_err(|why| StartError::config(format!("--memory-mlock: {why}")))?;
     }
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .thread_name("quorate")
-        .on_thread_start(quorate_node::env::allow_handoff)
-        .enable_all()
-        .build()
-        .map_err(StartError::Process)?;
+    let runtime = super::runtime::build().map_err(StartError::Process)?;
     // Sockets inherited from systemd can be taken only once, so an in-process restart would lose them.
     let can_restart = std::env::var_os("LISTEN_FDS").is_none();
     runtime.block_on(async {

@@ -17,6 +17,9 @@ const WRITE_AMPLIFICATION: u64 = 2;
 /// Disk bytes that even a tiny row may use until the next flush, if it is the only change in its page.
 const PAGE_BYTES: u64 = 4 << 10;
 
+/// Stands for a file system that reports no size.
+const UNSIZED: DiskSpace = DiskSpace { total_bytes: 1 << 60, free_bytes: 1 << 60 };
+
 pub(super) struct Space {
     dir: PathBuf,
     /// Bytes written since the last flush, for which disk space may not be allocated yet.
@@ -32,8 +35,9 @@ impl Space {
 
     /// Returns the size and free space of the file system.
     pub fn disk(&self) -> Result<DiskSpace, EngineError> {
-        let stats = fs4::statvfs(&self.dir).map_err(|source| EngineError::Io { path: self.dir.clone(), source })?;
-        Ok(DiskSpace { total_bytes: stats.total_space(), free_bytes: stats.available_space() })
+        let space =
+            quorate_os::disk::space(&self.dir).map_err(|source| EngineError::Io { path: self.dir.clone(), source })?;
+        Ok(space.map_or(UNSIZED, |space| DiskSpace { total_bytes: space.total_bytes, free_bytes: space.free_bytes }))
     }
 
     /// Reserves space for `batch`, or fails with [`EngineError::NoSpace`]. On a nearly full disk, may call `flush`

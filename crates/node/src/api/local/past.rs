@@ -48,6 +48,10 @@ fn moment(revision: i64, time_millis: u64) -> Moment {
     if revision == 0 { Moment::TimeMillis(time_millis) } else { Moment::Revision(Revision::new(revision)) }
 }
 
+fn earlier_moment(diff: &DiffRequest) -> Moment {
+    moment(diff.from_revision, diff.from_time_millis)
+}
+
 impl LocalKeyspace {
     pub async fn revision_at(&self, time_ms: u64) -> Result<RevisionAtResponse, Error> {
         let view = self.view_for_user().await?;
@@ -61,7 +65,11 @@ impl LocalKeyspace {
 
     /// The inner error tells the client why the backup cannot be read.
     pub async fn archive_diff(&self, request: DiffRequest) -> Result<Result<DiffResponse, String>, Error> {
-        let outcome = self.diff_from_archive(request, None).await;
+        let outcome = async {
+            let [earlier] = self.archived([earlier_moment(&request)]).await?;
+            self.diff_from_archive(request, earlier, None).await
+        }
+        .await;
         self.answer(outcome, |response, header, progress| {
             response.header = Some(header);
             response.replay = Some(progress);
@@ -104,7 +112,13 @@ impl LocalKeyspace {
             }
             other => other,
         };
-        let point = self.archived(moment).await?;
+        let (point, earlier) = if let Some(diff) = &request.diff {
+            let [point, earlier] = self.archived([moment, earlier_moment(diff)]).await?;
+            (point, Some(earlier))
+        } else {
+            let [point] = self.archived([moment]).await?;
+            (point, None)
+        };
         let at_point = |options: BrowseOptions| options.revision(point.revision);
         let period = Some(point.period.clone());
         let mut response = ArchiveReadResponse::default();
@@ -120,8 +134,8 @@ impl LocalKeyspace {
             let options = at_point(wire::usage_options(&usage));
             let page = self.scan_in(period, usage.prefix, options, |view, query| Ok(browse::usage(view, query)?));
             response.usage = Some(wire::usage_response(page.await?));
-        } else if let Some(diff) = request.diff {
-            response.diff = Some(self.diff_from_archive(diff, Some(point)).await?);
+        } else if let Some((diff, earlier)) = request.diff.zip(earlier) {
+            response.diff = Some(self.diff_from_archive(diff, earlier, Some(point)).await?);
         } else if let Some(changes) = request.changes {
             let has_no_gap = moment == Moment::WriteUntil(point.revision);
             let page = response.changes.insert(self.archived_changes(changes, point).await?);
@@ -165,14 +179,14 @@ impl LocalKeyspace {
         Ok(self.long_read(&range, true, read).await?.1)
     }
 
-    /// Compares the request's earlier point, from the backup, with `later`, or else with a revision in the history.
+    /// Compares `earlier` with `later`, or else with a revision in the history.
     async fn diff_from_archive(
         &self,
         request: DiffRequest,
+        earlier: Archived,
         later: Option<Archived>,
     ) -> Result<DiffResponse, Unanswered> {
-        let Archived { period, revision: from } =
-            self.archived(moment(request.from_revision, request.from_time_millis)).await?;
+        let Archived { period, revision: from } = earlier;
         let mut options = wire::diff_options(&request);
         options.revision = later.as_ref().map_or(options.revision, |later| later.revision);
         let read = move |view: &ReadView, query: &Query| Ok(browse::diff_between(&period.view, view, query, from)?);
@@ -183,7 +197,7 @@ impl LocalKeyspace {
     }
 
     /// The only way into the backup. It decides who may read there.
-    async fn archived(&self, moment: Moment) -> Result<Archived, Unanswered> {
+    async fn archived<const N: usize>(&self, moments: [Moment; N]) -> Result<[Archived; N], Unanswered> {
         let auth = self.view_for_user().await?.auth();
         auth.check_root(&self.caller)?;
         if !self.has_backup() {
@@ -193,11 +207,14 @@ impl LocalKeyspace {
         if !auth.enabled() && self.caller != Caller::System && !self.running.config.options.backup_revert_without_auth {
             return Err(Unanswered::Refused(NEEDS_OPT_IN.into()));
         }
-        match self.running.fleet.archive.replay_point(&self.replica, moment).await {
+        let outcomes = self.running.fleet.archive.replay_points(&self.replica, &moments).await;
+        let ready = outcomes.into_iter().map(|outcome| match outcome {
             Replayed::Ready(period, revision) => Ok(Archived { period, revision }),
             Replayed::Pending(progress) => Err(Unanswered::Replaying(progress)),
             Replayed::Failed(reason) => Err(Unanswered::Refused(reason)),
-        }
+        });
+        let points = ready.collect::<Result<Vec<_>, _>>()?;
+        Ok(std::array::from_fn(|index| points[index].clone()))
     }
 
     fn has_backup(&self) -> bool {

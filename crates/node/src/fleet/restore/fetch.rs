@@ -4,7 +4,7 @@
 
 use super::continuation::Continuation;
 use super::error::RestoreError;
-use super::points::{Job, Points, Replayed};
+use super::points::{Job, Points, Replayed, Wanted};
 use super::staging::Files;
 use super::uploads::Uploads;
 use crate::common::config::Config;
@@ -83,12 +83,20 @@ impl ArchiveAccess {
         }
     }
 
-    /// Starts to replay the replica's keyspace up to `moment`, unless that has begun, and waits briefly for it.
-    pub async fn replay_point(&self, replica: &Replica, moment: Moment) -> Replayed {
-        let job = || {
+    /// Replays the replica's keyspace up to each moment in turn, and waits briefly. Returns the outcomes up to the first
+    /// that is not ready.
+    pub async fn replay_points(&self, replica: &Replica, moments: &[Moment]) -> Vec<Replayed> {
+        let job = |moment| {
             Job::new(&self.storage, &self.dir, self.readers_for(replica), replica, self.incarnations(replica), moment)
         };
-        self.points.replay(replica.group.state.keyspace_id, moment, self.storage.env.wall_clock_ms(), job).await
+        let wanted = Wanted {
+            keyspace: replica.group.state.keyspace_id,
+            moments,
+            now_ms: self.storage.env.wall_clock_ms(),
+            point_bytes: Job::memory_bytes(replica),
+            bytes_max: replica.resources.index_memory.tombstone_bytes_max(),
+        };
+        self.points.replay(wanted, job).await
     }
 
     /// The replica's keyspace, and then those that it continues through undeletes.

@@ -128,7 +128,7 @@ impl SpaceMonitor {
         let Some(raise) = group.space.decide(status) else { return Ok(()) };
         let command = if raise { Command::AlarmActivate(alarm) } else { Command::AlarmDeactivate(alarm) };
         if raise {
-            let resource = if has_memory { "disk space" } else { "key index memory" };
+            let resource = if has_memory { "disk space" } else { "memory for keys and leases" };
             tracing::error!("out of {resource}; raising NOSPACE and rejecting writes until some is freed");
             group.space.claim_alarm(None);
         } else if group.is_relieved() {
@@ -180,13 +180,16 @@ impl SpaceMonitor {
         Ok(capacity.accepts_puts(free, is_raised))
     }
 
-    /// Whether the key index and the largest lease are within their memory limit.
+    /// Whether the key index and the leases are within their memory limit.
     fn has_memory(&mut self, is_raised: bool) -> bool {
-        let bytes = self.store.metrics().index_bytes;
-        let max = self.index_memory.update(bytes);
+        /// A lease's rows, its timers on a leader, and its part of the copy that a snapshot takes.
+        const LEASE_BYTES: u64 = 400;
+        let metrics = self.store.metrics();
+        let lease_bytes = metrics.leases * LEASE_BYTES;
+        let max = self.index_memory.update(metrics.index_bytes + lease_bytes);
         let margin = if is_raised { max / 100 * HYSTERESIS_PERCENT } else { 0 };
         // An expiry cannot be rejected as a large delete is, so a lease must stop growing while its tombstones fit.
-        let revocation_bytes = self.store.largest_revocation_bytes().saturating_sub(tombstone_allowance(max));
-        bytes + revocation_bytes < max - margin
+        let excess = (lease_bytes + self.store.largest_revocation_bytes()).saturating_sub(tombstone_allowance(max));
+        metrics.index_bytes + excess < max - margin
     }
 }

@@ -5,7 +5,7 @@ mod backup;
 mod tls;
 
 use crate::grpc::SharedState;
-use crate::os::filesystem::Filesystem;
+use crate::os::filesystem;
 use crate::request::limits::{Limit, Limiter, Slots};
 use crate::request::method::Method;
 use crate::telemetry::audit::AuditLog;
@@ -109,11 +109,11 @@ fn member(out: &mut Scrape, node: &Node) {
     ] {
         out.gauge_vec(name, help, label).sample([value], true);
     }
-    if let Some(disk) = Filesystem::of_data(node.config()) {
+    if let Some(disk) = filesystem::of_data(node.config()) {
         out.gauge("quorate_disk_total_bytes", "Size of the file system of --data-dir.", disk.total_bytes);
         out.gauge("quorate_disk_free_bytes", "Space available for --data-dir.", disk.free_bytes);
     }
-    if let Some(disk) = Filesystem::of_wal(node.config()) {
+    if let Some(disk) = filesystem::of_wal(node.config()) {
         out.gauge("quorate_wal_disk_total_bytes", "Size of the file system of --wal-dir.", disk.total_bytes);
         out.gauge("quorate_wal_disk_free_bytes", "Space available for --wal-dir.", disk.free_bytes);
     }

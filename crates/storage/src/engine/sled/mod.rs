@@ -7,7 +7,8 @@
 //! - Reading one value decompresses its whole leaf, so we keep leaves small.
 //! - An iterator with an upper bound keeps walking to the end of the tree, so we use open ranges and stop ourselves.
 //! - A batch never merges the leaves that it empties, so we merge them one by one.
-//! - Opening a database runs `sync`, which waits for all pending writes on the machine.
+//! - Opening a database runs `sync`, which waits for all pending writes on the machine. sled relies on that for some
+//!   of its files, but the program may be missing, so we sync them too.
 //! - Handles are not `Sync`, so each call borrows one from a pool.
 //! - After a failed write the next flush hangs, and closing flushes. We never reuse or close a handle that failed.
 //! - Without a flush interval, every dropped handle flushes, including those inside iterators. We set an effectively
@@ -302,14 +303,30 @@ impl Drop for SledEngine {
 
 impl Handle {
     fn open(path: &Path, config: EngineConfig) -> Result<Self, EngineError> {
+        // Before, because recovery builds on what a killed process left in the page cache. After, for the new files.
+        let sync = || sync_tree(path).map_err(|source| error(path, source));
+        sync()?;
         let db = sled::Config::new()
             .path(path)
             .cache_capacity_bytes(config.cache_bytes)
             .flush_every_ms(Some(FLUSH_EVERY_MS))
             .open::<LEAF_FANOUT>()
             .map_err(|source| error(path, source))?;
+        sync()?;
         Ok(Self { db: Mutex::new(db), idle: Mutex::new(Vec::new()) })
     }
+}
+
+/// Makes `path` and everything below it durable. It may be missing, and sled may delete files meanwhile.
+fn sync_tree(path: &Path) -> io::Result<()> {
+    let sync = || {
+        if path.is_dir() {
+            std::fs::read_dir(path)?.try_for_each(|entry| sync_tree(&entry?.path()))?;
+            std::fs::File::open(path.join(".."))?.sync_all()?;
+        }
+        std::fs::File::open(path)?.sync_all()
+    };
+    sync().or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
 
 /// Returns the total size of all rows after `batch`, given the size `before`, and the memory that its deletes may pin.

@@ -26,6 +26,8 @@ const STEP: Duration = Duration::from_millis(40);
 /// The most log whose revisions a replay keeps, unless that is more than a quarter of the free disk space.
 const HISTORY_BYTES_MAX: u64 = 2 << 30;
 
+const WRITE_BUFFER_BYTES: usize = 8 << 20;
+
 const BEFORE_ITS_DATA: &str =
     "the backup shows that it was still new, or that `migrate` was still copying into it; give a revision instead";
 const MADE_UP: &str =
@@ -44,8 +46,6 @@ pub(in crate::fleet::restore) struct Job {
     keyring: Option<Keyring>,
     /// The replica's store, which is on the same disk.
     neighbour: Weak<Store>,
-    /// Whether the member can hold a second index of the size that the keyspace has now.
-    has_memory: bool,
 }
 
 fn refused(reason: &str) -> PointError {
@@ -57,6 +57,11 @@ fn unreadable(error: impl Display) -> PointError {
 }
 
 impl Job {
+    /// The memory of a second index of the size that the keyspace has now, and of the copy's write buffer.
+    pub fn memory_bytes(replica: &Replica) -> u64 {
+        replica.group.state.store.metrics().index_bytes + WRITE_BUFFER_BYTES as u64
+    }
+
     pub fn new(
         storage: &ReplicaStorage,
         dir: &Path,
@@ -74,10 +79,14 @@ impl Job {
             readers,
             env: storage.env.clone(),
             dir: dir.to_owned(),
-            config: Config { data_dir, engine: storage.config.engine, ..Config::default() },
+            config: Config {
+                data_dir,
+                engine: storage.config.engine,
+                tail_bytes_max: WRITE_BUFFER_BYTES,
+                ..Config::default()
+            },
             keyring: storage.config.options.encryption.clone(),
             neighbour: Arc::downgrade(store),
-            has_memory: store.metrics().index_bytes <= replica.resources.index_memory.tombstone_bytes_max(),
         }
     }
 
@@ -162,9 +171,6 @@ impl Job {
             self.neighbour.upgrade().ok_or_else(|| refused("the keyspace has left this member; try again"))?;
         if blocking(|| is_disk_low(&neighbour)).map_err(unreadable)? {
             return Err(refused("the member lacks the disk space for a temporary copy of the keyspace"));
-        }
-        if !self.has_memory {
-            return Err(refused("the member lacks the memory for a temporary copy of the keyspace"));
         }
         Ok(())
     }
