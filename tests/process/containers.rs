@@ -32,8 +32,8 @@ fn kill(home: &Home) {
 }
 
 /// A wrapper that runs its command with a file system of its own at `disk`.
-fn mounting(options: &str) -> String {
-    format!(r#"mkdir disk; unshare -m sh -c 'mount {options} none disk && exec "$@"' sh"#)
+fn mounting(arguments: &str) -> String {
+    format!(r#"mkdir disk; unshare -m sh -c 'mount {arguments} && exec "$@"' sh"#)
 }
 
 #[test]
@@ -60,19 +60,17 @@ fn a_snapshot_is_hashed_without_a_temporary_directory() {
 #[test]
 fn a_file_system_without_a_size_is_not_full() {
     let Some(mut home) = privileged_home() else { return };
-    start(&mut home, &mounting("-t ramfs"), "--data-dir disk/data");
+    start(&mut home, &mounting("-t ramfs none disk"), "--data-dir disk/data");
     assert_eq!(home.run(&format!("{CLIENT} alarm list")), "");
 }
 
 #[test]
 fn root_may_use_the_blocks_that_are_reserved_for_it() {
-    let Some(home) = privileged_home() else { return };
-    let _disk = Disk::new(&home.path("disk"), 64).unwrap();
-    let free_bytes = || quorate_os::disk::space(&home.path("disk")).unwrap().unwrap().free_bytes;
-    let unreserved = free_bytes();
-    home.run("tune2fs -m 40 $(findmnt -no SOURCE disk)");
-    assert!(free_bytes() + (1 << 20) > unreserved, "{} of {unreserved}", free_bytes());
-    home.run(&format!("fallocate -l {} disk/file", free_bytes() - (1 << 20)));
+    let Some(mut home) = privileged_home() else { return };
+    home.run("truncate -s 500M image; mkfs.ext4 -q -m 50 image");
+    let fill = "fallocate -l $(df -B1 --output=avail disk | tail -1) disk/logs";
+    start(&mut home, &mounting(&format!("-o loop image disk && {fill}")), "--data-dir disk/data");
+    assert_eq!(home.run(&format!("{CLIENT} alarm list")), "");
 }
 
 #[test]
@@ -97,7 +95,7 @@ mod slow {
     #[test]
     fn the_log_leaves_room_on_a_small_disk() {
         let Some(mut home) = privileged_home() else { return };
-        start(&mut home, &mounting("-t tmpfs -o size=100m"), "--data-dir disk/data --auto-compaction-retention 1s");
+        start(&mut home, &mounting("-t tmpfs -o size=100m none disk"), "--data-dir disk/data --auto-compaction-retention 1s");
         home.run("head -c 1000000 /dev/urandom >value");
         for _ in 0..150 {
             home.wait_for(&format!("{CLIENT} put k <value"), &["OK"]);
