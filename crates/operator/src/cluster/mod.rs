@@ -269,7 +269,7 @@ async fn take_step(
         Step::CancelRemoval => {
             set_leaving(&surveyed().0.client, Vec::new()).await?;
             pass.status.scaling_down = false;
-            Progress::working("Scaling", "no member is left to remove")
+            Progress::working("Scaling", "the cluster is removing no more members")
         }
         Step::DeleteClaim(ordinal) => {
             pass.owner.delete(&objects.claims[&ordinal]).await?;

@@ -30,6 +30,12 @@ impl View {
         self.members.iter().any(|member| member.name == name && !member.is_learner)
     }
 
+    /// Whether the member with this ID runs the default keyspace and keeps up with it.
+    pub fn is_up(&self, id: u64) -> bool {
+        let mut replicas = self.keyspaces.iter().take(1).flat_map(|default| &default.replicas);
+        replicas.any(|replica| replica.member_id == id && is_running(replica) && !replica.is_stalled)
+    }
+
     /// Whether the cluster has a member or a replica of that name.
     pub fn knows(&self, name: &str) -> bool {
         self.members.iter().any(|member| member.name == name) || self.keyspaces_on(name).next().is_some()

@@ -3,10 +3,16 @@
 //! The goal is never to make an outage worse. A pod that does not run is repaired first, because that takes nothing
 //! away. A running member stops only while every keyspace can spare it, and a ready one only while all others are ready.
 //! A volume is given up only if the cluster shows that it does not need the data.
+//!
+//! The cluster cannot see that a member's claim is deleted or lost. Such a volume is *doomed*: its data goes with the
+//! pod. No member is removed and no intact volume is deleted on the strength of a doomed one.
 
+#[cfg(test)]
+mod model;
 #[cfg(test)]
 mod tests;
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -16,7 +22,7 @@ use crate::api::QuorateCluster;
 /// Without any ready member there is no cluster to ask. After this long, that is not merely an election.
 const OUTAGE_SECONDS: i64 = 60;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum PodPhase {
     /// Its container does not run.
     Stopped,
@@ -47,7 +53,7 @@ impl PodFacts {
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ClaimPhase {
     Pending,
     Bound,
@@ -105,7 +111,7 @@ pub fn next_step(facts: &Facts<'_>) -> Option<Step> {
     if let Some(split) = keyspaces.find(|keyspace| !keyspace.split_brain.is_empty()) {
         return Some(Step::Wait(format!("keyspace {} has a split brain; end it with spec.recover", split.name)));
     }
-    let steps = [repair_volume, restart_unready, cancel_removal, shrink, delete_leftover, grow, restart_ready, expand];
+    let steps = [cancel_removal, repair_volume, restart_unready, shrink, delete_leftover, grow, restart_ready, expand];
     // A step that has to wait holds up only what depends on it, and each function checks that for itself.
     let mut first_wait = None;
     for step in steps.iter().filter_map(|step| step(facts)) {
@@ -128,14 +134,18 @@ pub enum Evictions {
 /// Kubernetes counts ready pods, which says nothing about the replicas of each keyspace.
 pub fn evictions(facts: &Facts<'_>) -> Evictions {
     let can_spare = |ordinal: u32| match &facts.view {
+        // An eviction would erase the volume, which is for `repair_volume` to decide.
+        _ if facts.is_doomed(ordinal) => false,
         Some(view) => view.restart_hazard(&facts.name(ordinal)).is_none(),
         None => !facts.has_formed,
     };
     if (0..facts.replicas).all(can_spare) {
         return Evictions::AnyOne;
     }
-    let spare = facts.pods.iter().filter(|(ordinal, pod)| {
-        pod.phase == PodPhase::Stopped || pod.phase == PodPhase::Unready && can_spare(**ordinal)
+    let spare = facts.pods.iter().filter(|(ordinal, pod)| match pod.phase {
+        PodPhase::Stopped => !facts.is_doomed(**ordinal),
+        PodPhase::Unready => can_spare(**ordinal),
+        PodPhase::Ready | PodPhase::Terminating => false,
     });
     Evictions::Only(spare.map(|(ordinal, _)| facts.name(*ordinal)).collect())
 }
@@ -158,16 +168,27 @@ impl Facts<'_> {
         self.claims.get(&ordinal).is_some_and(|claim| claim.phase == phase)
     }
 
+    fn is_doomed(&self, ordinal: u32) -> bool {
+        self.claim_is(ordinal, ClaimPhase::Terminating) || self.claim_is(ordinal, ClaimPhase::Lost)
+    }
+
+    /// Describes the first doomed volume among `ordinals`.
+    fn doomed_volume(&self, mut ordinals: impl Iterator<Item = u32>) -> Option<String> {
+        let ordinal = ordinals.find(|ordinal| self.is_doomed(*ordinal))?;
+        Some(format!("the volume of {} is deleted or lost", self.name(ordinal)))
+    }
+
     fn name(&self, ordinal: u32) -> String {
         self.cluster.pod_name(ordinal)
     }
 
-    /// The IDs of the members whose pods are to go, the highest ordinal first.
+    /// The IDs of the members whose pods are to go. Those that are down come first, because the quorum cannot spare
+    /// the others yet, and then the highest ordinal.
     fn leaving(&self, view: &View) -> Vec<u64> {
         let members = view.members.iter().filter_map(|it| Some((self.cluster.ordinal(&it.name)?, it.id)));
         let mut leaving: Vec<(u32, u64)> = members.filter(|(ordinal, _)| *ordinal >= self.wanted()).collect();
-        leaving.sort_unstable();
-        leaving.into_iter().rev().map(|(_, id)| id).collect()
+        leaving.sort_by_key(|&(ordinal, id)| (view.is_up(id), Reverse(ordinal)));
+        leaving.into_iter().map(|(_, id)| id).collect()
     }
 
     /// Why the remaining members are not all known to be well.
@@ -189,8 +210,43 @@ impl Facts<'_> {
         Some(format!("waiting for {name} to become a voter"))
     }
 
-    fn is_any_terminating(&self) -> bool {
-        self.staying_pods().any(|(_, pod)| pod.is_stopping())
+    /// The cluster may still count a member that is shutting down.
+    fn stopping(&self) -> Option<String> {
+        let (ordinal, _) = self.pods.iter().find(|(_, pod)| pod.is_stopping())?;
+        Some(format!("waiting for {} to stop", self.name(*ordinal)))
+    }
+
+    /// Why the volume must not be given up now.
+    fn discard_hazard(&self, view: &View, ordinal: u32) -> Option<String> {
+        let name = self.name(ordinal);
+        let hazard = self.stopping().or_else(|| view.discard_hazard(&name));
+        // Replacing doomed volumes one at a time is the only way to save their data, so they may rely on each other.
+        if hazard.is_some() || self.is_doomed(ordinal) {
+            return hazard;
+        }
+        let running = self.pods.iter().filter(|(_, pod)| matches!(pod.phase, PodPhase::Ready | PodPhase::Unready));
+        let doomed = self.doomed_volume(running.map(|(ordinal, _)| *ordinal));
+        // The old data of a removed member may be all that is left of a keyspace.
+        let unavailable = view.keyspaces.iter().find(|keyspace| keyspace.is_unavailable() && !view.knows(&name));
+        let hazard = doomed.or_else(|| Some(format!("keyspace {} is unavailable", unavailable?.name)))?;
+        Some(format!("{hazard}, so claim {} may hold the last copy of some data", self.cluster.claim_name(ordinal)))
+    }
+
+    /// Why the members that stay cannot take over from those that leave.
+    fn removal_hazard(&self, view: &View) -> Option<String> {
+        if let Some(hazard) =
+            self.doomed_volume(self.staying()).or_else(|| self.unsettled()).or_else(|| self.stopping())
+        {
+            return Some(hazard);
+        }
+        let names = || self.staying().map(|ordinal| self.name(ordinal));
+        let is_up = |name: &String| view.members.iter().any(|member| member.name == *name && view.is_up(member.id));
+        if let Some(name) = names().find(|name| !is_up(name)) {
+            return Some(format!("waiting for {name} to join"));
+        }
+        // With named keyspaces, the cluster first promotes the learners that stay.
+        let has_voter = !view.named_keyspaces().is_empty() || names().any(|name| view.is_voter(&name));
+        if has_voter { None } else { self.unpromoted() }
     }
 }
 
@@ -209,16 +265,14 @@ fn repair_volume(facts: &Facts<'_>) -> Option<Step> {
         let is_deleted = facts.claim_is(ordinal, ClaimPhase::Terminating);
         let is_unreachable = patience_seconds > 0 && pod.stranded_seconds >= Some(patience_seconds);
         let is_removed = pod.was_removed && facts.view.as_ref().is_some_and(|view| !view.knows(&name));
-        let is_lost = is_deleted || is_unreachable || is_removed || facts.claim_is(ordinal, ClaimPhase::Lost);
+        let is_lost = facts.is_doomed(ordinal) || is_unreachable || is_removed;
         if !is_lost || pod.is_stopping() {
             return None;
         }
         let hazard = match &facts.view {
             None => Some(NO_VIEW.to_owned()),
             Some(_) if pod.phase == PodPhase::Ready && facts.unsettled().is_some() => facts.unsettled(),
-            // The cluster still counts a member that is shutting down.
-            Some(_) if facts.is_any_terminating() => facts.unsettled(),
-            Some(view) => view.discard_hazard(&name),
+            Some(view) => facts.discard_hazard(view, ordinal),
         };
         let is_stuck = is_deleted && pod.phase == PodPhase::Terminating;
         let step = if is_stuck { Step::Abandon(ordinal) } else { Step::ReplaceVolume(ordinal) };
@@ -231,14 +285,14 @@ fn repair_volume(facts: &Facts<'_>) -> Option<Step> {
 fn restart_unready(facts: &Facts<'_>) -> Option<Step> {
     let is_outage = facts.pods.values().all(|pod| pod.phase != PodPhase::Ready);
     let candidates = facts.staying_pods().filter_map(|(ordinal, pod)| {
-        // Deleting the pod would also release a deleted claim, which is for `repair_volume` to decide.
-        if !pod.is_outdated || !facts.is_template_observed || facts.claim_is(ordinal, ClaimPhase::Terminating) {
+        // Deleting the pod would also erase a doomed volume, which is for `repair_volume` to decide.
+        if !pod.is_outdated || !facts.is_template_observed || facts.is_doomed(ordinal) {
             return None;
         }
         let hazard = match (pod.phase, &facts.view) {
             (PodPhase::Ready | PodPhase::Terminating, _) => return None,
             (PodPhase::Stopped, _) => None,
-            (PodPhase::Unready, _) if facts.is_any_terminating() => facts.unsettled(),
+            (PodPhase::Unready, _) if facts.stopping().is_some() => facts.stopping(),
             (PodPhase::Unready, Some(view)) => view.restart_hazard(&facts.name(ordinal)),
             (PodPhase::Unready, None) if is_outage && pod.phase_seconds >= OUTAGE_SECONDS => None,
             (PodPhase::Unready, None) => Some(NO_VIEW.to_owned()),
@@ -248,10 +302,12 @@ fn restart_unready(facts: &Facts<'_>) -> Option<Step> {
     first_safe(candidates)
 }
 
-/// The cluster finishes a scale-down by itself, so it must be told if the spec no longer asks for one.
+/// The cluster finishes a scale-down by itself, so it must be told if the spec no longer asks for one, or if it
+/// would move the data to a doomed volume.
 fn cancel_removal(facts: &Facts<'_>) -> Option<Step> {
     let is_over = facts.leaving(facts.view.as_ref()?).is_empty();
-    (facts.cluster.status.scaling_down && is_over).then_some(Step::CancelRemoval)
+    let is_unsafe = facts.staying().any(|ordinal| facts.is_doomed(ordinal));
+    (facts.cluster.status.scaling_down && (is_over || is_unsafe)).then_some(Step::CancelRemoval)
 }
 
 /// Pods go only after their members have left the cluster.
@@ -275,7 +331,8 @@ fn shrink(facts: &Facts<'_>) -> Option<Step> {
     if let Some(large) = view.named_keyspaces().iter().find(|keyspace| replicas(keyspace) > Some(wanted)) {
         return Some(Step::Wait(format!("keyspace {} has more replicas than {wanted}; lower them", large.name)));
     }
-    Some(facts.unsettled().map_or(Step::RemoveMembers(leaving), Step::Wait))
+    let hazard = facts.removal_hazard(view).map(|hazard| format!("cannot remove members yet: {hazard}"));
+    Some(hazard.map_or(Step::RemoveMembers(leaving), Step::Wait))
 }
 
 /// A removed member cannot rejoin with its old data, so its claim would block the next scale-up.
@@ -286,7 +343,8 @@ fn delete_leftover(facts: &Facts<'_>) -> Option<Step> {
     if facts.pods.contains_key(ordinal) {
         return Some(Step::Wait(format!("waiting for {} to stop", facts.name(*ordinal))));
     }
-    Some(Step::DeleteClaim(*ordinal))
+    let hazard = facts.discard_hazard(view, *ordinal).or_else(|| facts.unsettled());
+    Some(hazard.map_or(Step::DeleteClaim(*ordinal), Step::Wait))
 }
 
 /// Adds one pod after the previous one has joined, so that the members serve one copy at a time.
@@ -314,7 +372,7 @@ fn restart_ready(facts: &Facts<'_>) -> Option<Step> {
     let is_voter = |ordinal| facts.view.as_ref().is_some_and(|view| view.is_voter(&facts.name(ordinal)));
     let outdated = facts.staying_pods().filter(|(_, pod)| pod.is_outdated && pod.phase == PodPhase::Ready);
     let mut order: Vec<u32> = outdated.map(|(ordinal, _)| ordinal).collect();
-    order.sort_by_key(|&ordinal| (is_voter(ordinal), is_leader(ordinal), std::cmp::Reverse(ordinal)));
+    order.sort_by_key(|&ordinal| (is_voter(ordinal), is_leader(ordinal), Reverse(ordinal)));
     let next = *order.first()?;
 
     let is_scaling = facts.replicas != facts.wanted() || facts.cluster.status.scaling_down;
@@ -322,7 +380,7 @@ fn restart_ready(facts: &Facts<'_>) -> Option<Step> {
         Some("waiting for the number of members to change".to_owned())
     } else if !facts.is_template_observed {
         Some("waiting for the StatefulSet controller to read the new template".to_owned())
-    } else if order.iter().any(|ordinal| facts.claim_is(*ordinal, ClaimPhase::Terminating)) {
+    } else if order.iter().any(|ordinal| facts.is_doomed(*ordinal)) {
         Some("waiting for a volume to be replaced".to_owned())
     } else {
         let hazard = facts.unsettled().or_else(|| facts.view.as_ref()?.restart_hazard(&facts.name(next)));

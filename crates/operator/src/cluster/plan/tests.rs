@@ -27,7 +27,7 @@ fn keyspace(name: &str, roles: &str) -> KeyspaceStatus {
 
 /// `pods` has `r`eady, `u`nready, `s`topped, `t`erminating or `-` for each ordinal, in upper case if it is outdated.
 /// `keyspaces` has the roles of `default` and then of `team`, or is empty if the cluster does not respond.
-fn facts<'a>(cluster: &'a QuorateCluster, pods: &str, keyspaces: &str) -> Facts<'a> {
+pub(super) fn facts<'a>(cluster: &'a QuorateCluster, pods: &str, keyspaces: &str) -> Facts<'a> {
     let pod = |letter: char| PodFacts {
         phase: match letter.to_ascii_lowercase() {
             'r' => PodPhase::Ready,
@@ -132,6 +132,8 @@ fn scaling_changes_the_membership_before_it_removes_pods() {
         (5, "uuu", "", "Wait"),
         (3, "RRRRR", "Lffff --Lff", "RemoveMembers([104, 103])"),
         (3, "rrrrs", "Lfffu", "RemoveMembers([104, 103])"),
+        (1, "rsr", "Luf", "RemoveMembers([101, 102])"),
+        (1, "rrr", "lLf", "waiting for db-0 to become a voter"),
         (3, "rsrrr", "Lufff", "waiting for db-1"),
         (3, "rrrrr", "Lffff Lffff", "keyspace team has more replicas than 3"),
         (3, "rrrrr", "", "Wait"),
@@ -197,6 +199,28 @@ fn a_volume_is_given_up_only_if_every_keyspace_has_a_quorum_without_it() {
         check(3, "srr", "uLf", unreachable, expected);
         check(3, "trr", "uLf", unreachable, expected);
     }
+}
+
+#[test]
+fn nothing_is_given_up_for_a_member_whose_claim_is_deleted() {
+    let deleted = || claim(0, ClaimPhase::Terminating);
+    check(1, "rrs", "Lfu", deleted(), "Wait");
+    let leftover = |facts: &mut Facts<'_>| {
+        deleted()(facts);
+        claim(1, ClaimPhase::Bound)(facts);
+    };
+    check(1, "r", "L", leftover, "Wait");
+
+    let cluster = cluster(json!({ "members": 1 }));
+    let mut alone = facts(&cluster, "r", "L");
+    deleted()(&mut alone);
+    assert_eq!(evictions(&alone), Evictions::Only(Vec::new()));
+}
+
+#[test]
+fn the_data_is_saved_if_every_claim_is_deleted() {
+    let all = |facts: &mut Facts<'_>| facts.claims.values_mut().for_each(|it| it.phase = ClaimPhase::Terminating);
+    check(3, "rrr", "Lff Lff", all, "ReplaceVolume(0)");
 }
 
 #[test]
