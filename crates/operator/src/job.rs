@@ -7,6 +7,7 @@ use kube::api::LogParams;
 use kube::runtime::events::EventType;
 use serde_json::{Value, json};
 
+use crate::admission;
 use crate::error::Error;
 use crate::owner::{Labels, Owner};
 use crate::pod::{self, Template};
@@ -67,6 +68,14 @@ impl RestoreJob {
 
     pub async fn delete(&self, owner: &Owner) -> Result<(), Error> {
         owner.delete_own::<Job>(&self.name, &self.labels).await
+    }
+
+    /// Fails if Kubernetes refuses the Job's pod. The Job then counts as running forever.
+    pub async fn check_admission(&self, owner: &Owner) -> Result<(), Error> {
+        let job = owner.get_own::<Job>(&self.name, &self.labels).await?;
+        let has_no_pod = |job: &Job| job.status.as_ref().and_then(|status| status.active).unwrap_or(0) == 0;
+        let Some(job) = job.filter(has_no_pod) else { return Ok(()) };
+        admission::check(owner, &job).await
     }
 
     /// Says why the Job failed, with the end of its first attempt's output. Later attempts may only report what the

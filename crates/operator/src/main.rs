@@ -4,6 +4,7 @@
 //! kept in memory between passes, so the operator may be killed at any point. It decides which pods and volumes exist.
 //! The cluster's own reconciler decides who votes and where replicas are.
 
+mod admission;
 mod api;
 mod cluster;
 mod conditions;

@@ -115,6 +115,14 @@ impl Owner {
         Ok(self.client.request(request).await?)
     }
 
+    /// Takes over an object that `--cascade=orphan` has left, so that it is deleted with this resource.
+    pub async fn adopt<K: Kind>(&self, object: &K) -> Result<(), Error> {
+        if object.owner_references().is_empty() {
+            self.merge::<K>(&object.name_any(), json!({ "metadata": { "ownerReferences": [self.reference] } })).await?;
+        }
+        Ok(())
+    }
+
     /// Protects a retained object that an earlier release created.
     pub async fn keep_retained<K: Kind>(&self, object: &K, labels: &Labels) -> Result<(), Error> {
         if self.owns(object, labels) && !object.annotations().contains_key(SYNC_OPTIONS) {

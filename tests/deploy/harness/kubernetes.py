@@ -71,10 +71,8 @@ class Kubernetes:
         if not has_node:
             return
         self._build_images()
-        self._start_controllers()
+        self.start_controllers()
         self.add_node(machine)
-        wait_for("the default service account", lambda: self.succeeds("get", "serviceaccount/default"), timeout=180)
-        self.kubectl("label", "namespace/default", "pod-security.kubernetes.io/enforce=restricted")
 
     def add_node(self, machine: Sandbox) -> None:
         """The first node is the machine of the control plane."""
@@ -236,13 +234,16 @@ class Kubernetes:
         for number, image in enumerate((IMAGE, PAUSE_IMAGE)):
             machine.run("buildah", "push", image, f"docker-archive:{self._work}/image-{number}.tar:{image}")
 
-    def _start_controllers(self) -> None:
+    def start_controllers(self) -> None:
+        """Also enforces the `restricted` Pod Security Standard."""
         machine, kubeconfig = self.machine, f"--kubeconfig={self.kubeconfig}"
         manager = ["--flex-volume-plugin-dir=/var/lib/flex", f"--root-ca-file={self._work}/apiserver/apiserver.crt"]
         for component, flags in [("kube-controller-manager", manager), ("kube-scheduler", [])]:
             machine.start(component, component, kubeconfig, "--leader-elect=false", "--secure-port=0", *flags)
         corefile = f". {{\n kubernetes cluster.local in-addr.arpa {{\n kubeconfig {self.kubeconfig} test\n }}\n}}\n"
         machine.start("coredns", "coredns", "-conf", self._write("Corefile", corefile))
+        wait_for("the default service account", lambda: self.succeeds("get", "serviceaccount/default"), timeout=180)
+        self.kubectl("label", "namespace/default", "pod-security.kubernetes.io/enforce=restricted")
 
     def _start_kubelet(self, machine: Sandbox) -> None:
         kubeconfig = f"--kubeconfig={self.kubeconfig}"

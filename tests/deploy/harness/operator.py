@@ -27,14 +27,11 @@ def save_secret(cluster: Kubernetes, secret: str, work: Path) -> Path:
     return directory
 
 
-class Operator:
-    """The chart's release in the default namespace."""
+class Resources:
+    """The operator's resources in the default namespace."""
 
-    def __init__(self, cluster: Kubernetes, work: Path) -> None:
+    def __init__(self, cluster: Kubernetes) -> None:
         self.cluster = cluster
-        self._work = work
-        cluster.reach_services()
-        cluster.machine.run("helm", "install", NAME, CHART, *IMAGE_VALUES, "--wait", "--timeout=4m")
 
     def apply(self, kind: str, name: str, spec: Mapping[str, object]) -> None:
         resource = {"apiVersion": "quorate.io/v1alpha1", "kind": kind, "metadata": {"name": name}, "spec": spec}
@@ -64,6 +61,16 @@ class Operator:
             return reasons == {"Ready": "Serving", "Degraded": "Healthy", "Progressing": "UpToDate"}
 
         wait_for(f"{resource} to settle", is_settled, timeout=600)
+
+
+class Operator(Resources):
+    """The chart's release in the default namespace."""
+
+    def __init__(self, cluster: Kubernetes, work: Path) -> None:
+        super().__init__(cluster)
+        self._work = work
+        cluster.reach_services()
+        cluster.machine.run("helm", "install", NAME, CHART, *IMAGE_VALUES, "--wait", "--timeout=4m")
 
     def client(self, secret: str) -> "Client":
         """Waits for the Secret, and saves its files as a pod would mount them."""

@@ -17,11 +17,13 @@ use std::time::Duration;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{ConfigMap, Endpoints, PersistentVolumeClaim, Secret, Service};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use kube::ResourceExt as _;
 use kube::runtime::events::EventType;
 use quorate_client::Client;
 use quorate_proto::quorate_v1::{ScaleDownRequest, ScaleDownResponse};
 use serde_json::json;
 
+use crate::admission;
 use crate::api::{ClusterSpec, QuorateCluster};
 use crate::conditions::{READY, Report};
 use crate::connection::Connection;
@@ -85,7 +87,11 @@ impl Reconcile for ClusterSpec {
             }
         }
 
-        let has_formed = cluster.status.cluster_id.is_some() || cluster.spec.restore.is_some();
+        if cluster.status.cluster_id.is_some() {
+            restore::record_origin(owner, cluster, &objects).await?;
+        }
+
+        let has_formed = has_formed(owner, cluster, &objects).await?;
         apply_surroundings(owner, cluster, has_formed, view.as_ref()).await?;
         let replicas = objects.replicas(cluster);
         let stateful_set = apply_stateful_set(owner, cluster, &objects, replicas).await?;
@@ -104,6 +110,9 @@ impl Reconcile for ClusterSpec {
             pass.status.image = Some(pass.resource.spec.image.clone());
             return Ok(lock_obstacle.map_or(Progress::Done, |obstacle| Progress::working("Waiting", obstacle)));
         };
+        if matches!(step, Step::Wait(_)) && (0..replicas).any(|ordinal| !objects.pods.contains_key(&ordinal)) {
+            admission::check(owner, &stateful_set).await?;
+        }
         let view = facts.view;
         take_step(pass, &objects, connection.as_ref().zip(view.as_ref()), step).await
     }
@@ -117,6 +126,11 @@ impl Reconcile for ClusterSpec {
             Err(Error::Blocked { .. }) => return Ok(Progress::Done),
             objects => objects?,
         };
+        if is_orphaning(cluster, &objects) {
+            let note = "the resource was deleted with --cascade=orphan, so the members and their volumes stay";
+            owner.event(EventType::Warning, "NotDeleted", note).await;
+            return Ok(Progress::Done);
+        }
         restore::job(cluster).delete(owner).await?;
         // While it exists, its controller would create the claims again.
         if let Some(stateful_set) = &objects.stateful_set {
@@ -134,6 +148,26 @@ impl Reconcile for ClusterSpec {
         }
         Ok(Progress::Done)
     }
+}
+
+/// Whether the resource is being deleted without its dependents. Kubernetes removes the finalizer that says so only
+/// after it has released them.
+fn is_orphaning(cluster: &QuorateCluster, objects: &Objects) -> bool {
+    cluster.finalizers().iter().any(|finalizer| finalizer == "orphan")
+        || objects.stateful_set.as_ref().is_some_and(|set| set.owner_references().is_empty())
+}
+
+/// Whether the members hold a cluster, or ever did. A resource that is created again after `--cascade=orphan` has no
+/// status, but finds the ConfigMap of its predecessor.
+async fn has_formed(owner: &Owner, cluster: &QuorateCluster, objects: &Objects) -> Result<bool, Error> {
+    if cluster.status.cluster_id.is_some() || cluster.spec.restore.is_some() {
+        return Ok(true);
+    }
+    if objects.stateful_set.is_none() {
+        return Ok(false);
+    }
+    let state = owner.get_own::<ConfigMap>(&manifests::config_map_name(cluster), &cluster.labels(MEMBER)).await?;
+    Ok(state.is_some_and(|state| json!(state.data) == manifests::config_map(true)["data"]))
 }
 
 /// Asks the cluster for its state, and records the answer in the status, after the `problems` that Kubernetes shows.

@@ -53,7 +53,11 @@ pub async fn ensure_ca(owner: &Owner, cluster: &QuorateCluster) -> Result<Curren
         wanted.overdue_expiry(now)?.map(|time| format!("the CA in Secret {given} expires at {time}; renew it"));
     let name = cluster.signer_secret();
     let labels = cluster.labels("signer");
-    let stored = owner.get_own::<Secret>(&name, &labels).await?.as_ref().map(Rotation::from_secret).transpose()?;
+    let secret = owner.get_own::<Secret>(&name, &labels).await?;
+    if let Some(secret) = &secret {
+        owner.adopt(secret).await?;
+    }
+    let stored = secret.as_ref().map(Rotation::from_secret).transpose()?;
     let mut rotation = stored.clone().unwrap_or_else(|| Rotation::new(wanted.clone()));
     let overlap_minutes = cluster.spec.tls.ca_overlap_minutes.unwrap_or(CA_OVERLAP_MINUTES);
     let switch = rotation.advance(wanted, now, i64::from(overlap_minutes) * 60)?;

@@ -155,7 +155,10 @@ async fn converge(pass: &mut Pass<KeyspaceSpec>, host: &Host) -> Result<Progress
             job.start(&pass.owner).await?;
             return Ok(not_ready(pass, "Restoring", restoring));
         }
-        Step::AwaitJob => return Ok(not_ready(pass, "Restoring", restoring)),
+        Step::AwaitJob => {
+            job.check_admission(&pass.owner).await?;
+            return Ok(not_ready(pass, "Restoring", restoring));
+        }
         Step::DeleteJob => {
             remove_job(&pass.owner, &job).await?;
             return Ok(not_ready(pass, "Restoring", restoring));

@@ -177,7 +177,11 @@ impl CertificateSecret {
     /// Creates the Secret, or renews its certificate if that is due.
     pub async fn ensure(&self, owner: &Owner, ca: &Authority, tls: &Tls) -> Result<(), Error> {
         let endpoints = self.endpoints.as_deref().map(str::as_bytes);
-        let reason = match owner.get_own::<Secret>(&self.name, &self.labels).await? {
+        let existing = owner.get_own::<Secret>(&self.name, &self.labels).await?;
+        if let Some(secret) = &existing {
+            owner.adopt(secret).await?;
+        }
+        let reason = match existing {
             None => Some("there was none"),
             Some(secret) if value(&secret, "endpoints") != endpoints => Some("the endpoints have changed"),
             Some(secret) => ca.renewal_reason(&secret, &self.subject, tls.validity_days)?,

@@ -27,14 +27,16 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 - {apiGroups: [quorate.io], resources: [quorateclusters, keyspaces], verbs: [get, list, watch, patch]}
 - {apiGroups: [quorate.io], resources: [quorateclusters/status, keyspaces/status], verbs: [patch]}
 - {apiGroups: [""], resources: [secrets], verbs: [get, create, patch, delete]}
-- {apiGroups: [""], resources: [services, endpoints, configmaps], verbs: [get, create, patch]}
+{{- /* Kubernetes may ask for `delete` before an existing object gets a new owner, as after --cascade=orphan. */}}
+- {apiGroups: [""], resources: [services, endpoints, configmaps], verbs: [get, create, patch, delete]}
+- {apiGroups: [""], resources: [events], verbs: [list]}
 - {apiGroups: [""], resources: [pods], verbs: [list, delete]}
 - {apiGroups: [""], resources: [namespaces, pods/log], verbs: [get]}
 - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [list, create, patch, delete]}
 - {apiGroups: [apps], resources: [statefulsets], verbs: [get, create, patch, delete]}
 - {apiGroups: [batch], resources: [jobs], verbs: [get, create, patch, delete]}
-- {apiGroups: [policy], resources: [poddisruptionbudgets], verbs: [get, create, patch]}
-- {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [get, create, patch]}
+- {apiGroups: [policy], resources: [poddisruptionbudgets], verbs: [get, create, patch, delete]}
+- {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [get, create, patch, delete]}
 - {apiGroups: [networking.k8s.io], resources: [networkpolicies], verbs: [get, create, patch, delete]}
 - {apiGroups: [monitoring.coreos.com], resources: [servicemonitors], verbs: [get, create, patch, delete]}
 - {apiGroups: [events.k8s.io], resources: [events], verbs: [create, patch]}
