@@ -121,6 +121,17 @@ def test_extra_members_join_and_scale_down_but_add_no_voters() -> None:
     assert render(*CERT_MANAGER, "--set=extraMembers=null,keyspaceDomain=null") == render(*CERT_MANAGER)
 
 
+def test_the_pods_that_may_rejoin_are_listed_before_any_member_is_removed() -> None:
+    resources = render(*CERT_MANAGER, "--set=replicas=1,extraMembers=1")
+    listed = resources["ConfigMap/quorate-rejoin"]
+    assert listed["data"] == {"members": "quorate-0,quorate-1"}
+    hooks = [resources["Job/quorate-check"], listed, resources["Job/quorate-scale-down"]]
+    assert [hook["metadata"]["annotations"].get("helm.sh/hook-weight", "0") for hook in hooks] == ["-1", "0", "1"]
+    [server] = resources["StatefulSet/quorate"]["spec"]["template"]["spec"]["containers"]
+    source = {"configMapKeyRef": {"name": "quorate-rejoin", "key": "members", "optional": True}}
+    assert {"name": "QUORATE_REJOIN_ON", "valueFrom": source} in server["env"]
+
+
 def test_an_empty_list_of_clients_allows_only_the_release() -> None:
     policy = render("--set-json=networkPolicy.clients=[]")["NetworkPolicy/quorate"]
     [rule] = [rule for rule in policy["spec"]["ingress"] if {"port": 2379} in rule["ports"]]
@@ -303,6 +314,29 @@ def test_install_scale_and_lose_a_volume(release: Release) -> None:
     release.wait_ready()
     release.members(3)
     assert len(cluster.claims()) == 3
+
+
+@on_kubernetes
+@pytest.mark.slow
+def test_a_rollback_takes_back_a_failed_scale_down(release: Release) -> None:
+    cluster = release.cluster
+    cluster.add_volumes(5)
+    release.deploy("--set=replicas=5")
+    release.wait_ready()
+    release.cli("put", "greeting", "hello")
+    before = release.members(5)
+
+    # Helm stops before the hooks that delete the claims.
+    broken = ("--set=replicas=3,extraArgs={--no-such-flag}", "--wait", "--timeout=90s")
+    failed = cluster.machine.run("helm", "upgrade", "quorate", CHART, "--reuse-values", *broken, check=False)
+    assert failed.returncode and "hooks failed" not in failed.stderr, failed.stderr
+    assert len(json.loads(release.cli("member", "list", "-w", "json"))["members"]) == 3
+    assert len(cluster.claims()) == 5
+
+    release.helm("rollback", "quorate", 1)
+    release.wait_ready()
+    wait_for("the promotions", lambda: "isLearner" not in release.cli("member", "list", "-w", "json"), timeout=300)
+    assert {name for name, member in release.members(5).items() if member != before[name]} == {"quorate-3", "quorate-4"}
 
 
 @on_kubernetes

@@ -217,6 +217,22 @@ mod slow {
     }
 
     #[test]
+    fn a_removed_member_joins_again_only_at_a_start_that_names_it() {
+        let mut cluster = Cluster::form(1, &["--rejoin-on=n0,n1"]);
+        cluster.start(1, &["--rejoin-on=n0,n1"]);
+        cluster.wait_members("n0 (n1)");
+        let removed = cluster.id(1);
+        assert!(cluster.cli(0, &["member", "remove", &removed]).status.success());
+        assert_eq!(cluster.exit_code(1), Some(3), "{}", cluster.log(1));
+        cluster.start(1, &["--rejoin-on=n0,n10"]);
+        assert_eq!(cluster.exit_code(1), Some(3), "{}", cluster.log(1));
+
+        cluster.start(1, &["--rejoin-on=n0,n1"]);
+        cluster.wait_members("n0 (n1)");
+        assert_ne!(cluster.id(1), removed);
+    }
+
+    #[test]
     fn a_draining_leader_fails_its_checks_steps_down_and_keeps_serving() {
         let mut cluster = Cluster::form(3, &["--drain-delay=10m", quorate_testkit::STABLE_LEADER]);
         let statuses = |method| [0, 1, 2].map(|member| cluster.http(member, method, "/leader").unwrap());

@@ -65,7 +65,7 @@ const QUORATE_ONLY: &str = "
     encryption-key-command encryption-key-command-timeout encryption-key-file encryption-old-key-command
     encryption-old-key-file allow-plaintext
     backup-base-interval backup-buffer-bytes backup-retention backup-revert-without-auth backup-url
-    cluster-size dead-member-timeout drain-delay join join-token join-token-file zone
+    cluster-size dead-member-timeout drain-delay join join-token join-token-file rejoin-on zone
     advertise-keyspace-urls force-new-cluster-on force-new-cluster-without-keys keyspace-domain listen-keyspace-urls
     compression enable-auth max-response-buffer-bytes trash-retention write-buffer-bytes";
 

@@ -457,6 +457,13 @@ pub const FLAGS: &[Flag] = &[
         Autopilot,
         "Replace a member that has been unreachable this long; 0 disables",
     ),
+    used(
+        "rejoin-on",
+        "",
+        Text,
+        Autopilot,
+        "Comma-separated names of members that join again at startup, even if they were removed on purpose",
+    ),
     used("zone", "", Text, Autopilot, "Failure domain of this member, such as an availability zone or a rack"),
     used("early-commit", "true", Bool, Clustering, "Let distant followers acknowledge writes a round trip sooner"),
     used("storage-engine", "redb", Text, Storage, "Storage engine: redb, sled or memory (not persistent)"),

@@ -17,6 +17,8 @@ pub struct ServerOptions {
     pub node: NodeOptions,
     /// The delay to pass to [`Server::drain`](crate::Server::drain) before shutting down.
     pub drain_delay: Duration,
+    /// Whether `--rejoin-on` names this member.
+    pub(crate) rejoins_after_removal: bool,
     /// Whether to serve the web console at `/ui/`. It needs [`ServerConfig::gateway`].
     pub console: bool,
     /// Whether to turn authentication on, creating a root user without a password, before accepting clients.
@@ -74,6 +76,11 @@ impl ServerOptions {
         config.warnings.extend(node.encryption.as_ref().and_then(quorate_node::Keyring::warning));
         let mut options = Self { node, keyspace_listeners, ..Self::default() };
         options.drain_delay = settings.duration("drain-delay")?;
+        let rejoining = settings.text("rejoin-on");
+        if !rejoining.is_empty() && options.node.autopilot.is_none() {
+            return Err(StartError::config("--rejoin-on needs --join"));
+        }
+        options.rejoins_after_removal = rejoining.split(',').any(|name| name.trim() == config.node.name);
         options.console = settings.boolean("enable-ui")?;
         if options.console && !config.gateway {
             return Err(StartError::config("--enable-ui needs the JSON gateway; remove --enable-grpc-gateway=false"));

@@ -46,6 +46,9 @@ pub(crate) fn run_with(mut config: ServerConfig, options: &ServerOptions) -> Res
     if config.lock_memory {
         quorate_os::lock_memory().map_err(|why| StartError::config(format!("--memory-mlock: {why}")))?;
     }
+    if options.rejoins_after_removal {
+        data_dir::forget_removal(&config.node)?;
+    }
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .thread_name("quorate")
         .on_thread_start(quorate_node::env::allow_handoff)

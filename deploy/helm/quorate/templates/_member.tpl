@@ -92,6 +92,10 @@ spec:
           valueFrom:
             fieldRef:
               fieldPath: metadata.labels['topology.kubernetes.io/zone']
+        # See rejoin.yaml. The kubelet reads it each time the container starts.
+        - name: QUORATE_REJOIN_ON
+          valueFrom:
+            configMapKeyRef: {name: {{ include "quorate.name" . }}-rejoin, key: members, optional: true}
         # For the preStop hook and `kubectl exec POD -- quorate ...`.
         - {name: ETCDCTL_ENDPOINTS, value: "https://localhost:2379"}
         {{- include "quorate.clientEnv" "/client-tls" | nindent 8 }}

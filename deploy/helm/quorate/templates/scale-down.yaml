@@ -15,6 +15,8 @@ metadata:
   labels: {{- include "quorate.labels" . | nindent 4 }}
   annotations:
     helm.sh/hook: pre-rollback{{ if $shrinks }},pre-upgrade{{ end }}
+    # After rejoin.yaml, so that a removed member stays out.
+    helm.sh/hook-weight: "1"
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
   backoffLimit: 2
@@ -29,7 +31,7 @@ spec:
       {{- include "quorate.clientPod" (dict "root" . "args" (list "member" "scale-down" (toString $members) $keep $endpoints)) | nindent 6 }}
 
 {{- /*
-A removed member cannot rejoin with its old data. Helm deletes any resource that has a hook's name before it creates
+A removed member's data is of no further use. Helm deletes any resource that has a hook's name before it creates
 the hook, so each placeholder below deletes a removed member's claim, and is then deleted too.
 persistentVolumeClaimRetentionPolicy would do the same, but would also erase the database on `kubectl scale --replicas=0`.
 A rollback cannot know how many pods it removes, so the range extends to the largest cluster of this kind.

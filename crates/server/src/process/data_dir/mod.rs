@@ -9,11 +9,13 @@ mod etcd;
 mod files;
 mod import;
 mod layout;
+mod rejoin;
 mod reset;
 mod set_aside;
 mod staging;
 
 pub(crate) use layout::effective_wal_dir;
+pub(crate) use rejoin::forget_removal;
 pub(crate) use reset::schedule as schedule_reset;
 pub(crate) use set_aside::encrypt as encrypt_set_aside;
 pub(crate) use staging::stage_restored;
