@@ -126,6 +126,15 @@ def test_data_survives_replacing_the_container(machine: Sandbox) -> None:
 
 
 @podman
+def test_the_health_check_passes_with_authentication_on(machine: Sandbox) -> None:
+    machine.run("podman", "run", "--detach", "--name=db", "--publish=127.0.0.1:2379:2379", IMAGE)
+    wait_healthy(machine, "db")
+    for command in ("user add root:secret", "user grant-role root root", "auth enable"):
+        machine.run(QUORATE, *command.split())
+    wait_healthy(machine, "db")
+
+
+@podman
 @pytest.mark.slow
 @pytest.mark.tools(pip=["podman-compose==1.5.0"])
 def test_compose_cluster(machine: Sandbox, work: Path) -> None:

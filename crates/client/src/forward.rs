@@ -32,6 +32,9 @@ use crate::{Client, Error};
 /// The size limit for a `/metrics` response.
 const METRICS_BYTES_MAX: usize = 16 << 20;
 
+/// How much of an HTTP error's body its message quotes.
+const REASON_CHARS_MAX: usize = 200;
+
 /// How much unread response data a server may send on one stream.
 const STREAM_WINDOW_BYTES: u32 = 96 << 10;
 
@@ -218,17 +221,26 @@ impl Client {
     /// # Errors
     /// [`Error::Unavailable`] on a timeout, an HTTP error or a response larger than 16 MiB.
     pub async fn metrics(&self) -> Result<String, Error> {
+        self.page("/metrics").await
+    }
+
+    /// Fetches a page of one endpoint's HTTP server, such as `/health`. Fails like [`metrics`](Client::metrics).
+    #[doc(hidden)]
+    pub async fn page(&self, path: &str) -> Result<String, Error> {
         let page = async {
             let lane = Lane::default();
-            let response = self.forward(&lane, || Request::get("/metrics").body(Body::empty()).ok()).await?;
-            if !response.status().is_success() {
-                return Err(Status::unavailable(format!("/metrics returned {}", response.status())));
-            }
+            let response = self.forward(&lane, || Request::get(path).body(Body::empty()).ok()).await?;
+            let status = response.status();
             let body =
                 Limited::new(response.into_body(), METRICS_BYTES_MAX).collect().await.map_err(Status::from_error)?;
-            Ok(String::from_utf8_lossy(&body.to_bytes()).into_owned())
+            let text = String::from_utf8_lossy(&body.to_bytes()).into_owned();
+            if !status.is_success() {
+                let reason: String = text.lines().next().unwrap_or_default().chars().take(REASON_CHARS_MAX).collect();
+                return Err(Status::unavailable(format!("{path} returned {status}: {reason}")));
+            }
+            Ok(text)
         };
-        let timed_out = |_| Err(Status::deadline_exceeded("/metrics request timed out"));
+        let timed_out = |_| Err(Status::deadline_exceeded(format!("{path} request timed out")));
         tokio::time::timeout(self.timeout, page)
             .await
             .unwrap_or_else(timed_out)

@@ -169,6 +169,13 @@ async fn check_health(endpoint: String, options: ConnectOptions) -> Result<(Endp
         // This call needs a quorum too, and a rate limit spares it.
         outcome = client.cluster().member_list(MemberListRequest { linearizable: true }).await.map(drop);
     }
+    if matches!(&outcome, Err(Error::Rejected { message, .. }) if message == "etcdserver: user name is empty") {
+        // A container's health check has no credentials. This page needs none, and checks the quorum and the alarms.
+        let error = client.page("/health").await.err().map(|error| {
+            format!("etcdserver: user name is empty, and the check without a user failed: {}", describe(&error))
+        });
+        return Ok((EndpointHealth { endpoint, took: start.elapsed(), error }, Vec::new()));
+    }
     let took = start.elapsed();
     let error = match outcome {
         Ok(()) => active_alarms(&client).await,

@@ -6,6 +6,7 @@ mod autopilot;
 mod contexts;
 mod demo;
 mod enable_auth;
+mod endpoint_health;
 mod exit;
 mod health;
 mod input;
