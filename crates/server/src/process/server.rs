@@ -46,6 +46,9 @@ pub(crate) fn run_with(mut config: ServerConfig, options: &ServerOptions) -> Res
     if config.lock_memory {
         quorate_os::lock_memory().map_err(|why| StartError::config(format!("--memory-mlock: {why}")))?;
     }
+    if options.rejoins_after_removal {
+        data_dir::forget_removal(&config.node)?;
+    }
     let runtime = super::runtime::build().map_err(StartError::Process)?;
     // Sockets inherited from systemd can be taken only once, so an in-process restart would lose them.
     let can_restart = std::env::var_os("LISTEN_FDS").is_none();
