@@ -81,6 +81,55 @@ async fn begin(cluster: &Cluster, admin: &Client, zone: &str, holder: usize, sna
     upload
 }
 
+/// Starts to replace the keyspace `a` with a snapshot, as `migrate` does.
+async fn begin_replacement(admin: &Client, snapshot: &[u8]) -> KeyspaceUpload {
+    let old = admin.keyspace_status("a").await.unwrap();
+    let options = RestoreOptions::new().migration(Some((old.cluster_id, old.revision)));
+    let mut upload = admin.begin_keyspace_restore("a", options).await.unwrap();
+    upload.write(snapshot).await.unwrap();
+    upload
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replaced_keyspace_always_exists_and_keeps_its_latest_settings() {
+    let Some((cluster, cli)) = start_in_zones(&["eu"]).await else { return };
+    let admin = connect(&cluster, 0, "default").await;
+    admin.put("k", "migrated", None).await.unwrap();
+    let snapshot = std::fs::read(save(&cluster, &cli, "")).unwrap();
+    cli.run("keyspace create a --zones eu");
+    let upload = begin_replacement(&admin, &snapshot).await;
+    let settings = cli.json("keyspace update a --quota 100MiB")["settings"].clone();
+
+    let disappearance = async {
+        loop {
+            if let Err(error) = admin.keyspace_status("a").await {
+                return error;
+            }
+        }
+    };
+    tokio::select! {
+        restored = upload.finish() => assert_eq!(restored.unwrap().keyspace.unwrap().keys, 1),
+        error = disappearance => panic!("{error}"),
+    }
+    assert_eq!(cli.json("keyspace status a")["settings"], settings);
+    assert_eq!(cli.json("trash list")["deleted_keyspaces"][0]["name"], "a");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_keyspace_whose_zones_change_during_the_upload_is_not_replaced() {
+    let Some((cluster, cli)) = start_in_zones(&["eu"]).await else { return };
+    let admin = connect(&cluster, 0, "default").await;
+    let snapshot = std::fs::read(save(&cluster, &cli, "")).unwrap();
+    cli.run("keyspace create a");
+    let old = admin.keyspace_status("a").await.unwrap();
+    let upload = begin_replacement(&admin, &snapshot).await;
+    cli.run("keyspace update a --zones eu");
+
+    let refusal = upload.finish().await.unwrap_err();
+    assert!(refusal.to_string().contains("have changed meanwhile"), "{refusal}");
+    assert_eq!(admin.keyspace_status("a").await.unwrap().cluster_id, old.cluster_id);
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_is_relayed_into_its_zones_and_survives_a_restart() {
     let Some((mut cluster, cli)) = start_in_zones(&["us", "eu", "eu"]).await else { return };

@@ -1,6 +1,7 @@
 //! Deleted keyspaces: undelete, purge, expiry and protection, with TLS, authentication, encryption and the backup on.
 
-use std::path::PathBuf;
+use std::os::unix::fs::{MetadataExt, symlink};
+use std::path::{Path, PathBuf};
 use std::process::Output;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -206,6 +207,15 @@ async fn a_name_that_certificates_open_does_not_pass_to_another_keyspace() {
     let archive = format!("file://{}/archive --encryption-key-file=master.key", site.cluster.dir().display());
     let restore = format!("keyspace restore a {archive} --from-keyspace default");
     eventually("a refusal", async || text(site.output(None, &restore), false).contains("--reuse-name")).await;
+    site.run("--keyspace default snapshot save other.db --encryption-key-file=master.key");
+    site.fails("keyspace restore a other.db --encryption-key-file=master.key", "--reuse-name");
+    let declare = |name| {
+        std::fs::write(site.cluster.dir().join("apply.yaml"), format!("keyspaces: [{{name: {name}}}]")).unwrap();
+    };
+    declare("a");
+    site.fails("apply -f apply.yaml --dry-run", "--reuse-name");
+    declare("c");
+    site.run("apply -f apply.yaml --dry-run");
     site.run("keyspace undelete b --as a --reuse-name");
     assert_eq!(site.value("a"), "second");
 }
@@ -235,15 +245,68 @@ async fn a_certificate_stays_valid_when_its_keyspace_returns() {
     let Some(site) = Site::start(ClusterSpec::new(1)).await else { return };
     site.create("a", "kept").await;
     site.run_in("a", "snapshot save a.db --encryption-key-file=master.key");
-    for comeback in ["keyspace undelete a", "keyspace restore a a.db --encryption-key-file=master.key"] {
+    for comeback in ["keyspace undelete a", "keyspace restore a a.db --reuse-name --encryption-key-file=master.key"] {
         site.run("keyspace delete a --yes");
         site.run(comeback);
         assert_eq!(site.value("a"), "kept");
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_undelete_tells_why_a_member_cannot_use_its_trash() {
+    let Some(site) = Site::start(ClusterSpec::new(1)).await else { return };
+    site.create("a", "kept").await;
+    let obstacle = site.cluster.data_dir(0).join("trash");
+    std::fs::write(&obstacle, "").unwrap();
+    site.run("keyspace delete a --yes");
+    site.fails("keyspace undelete a", "member m0 cannot put its copy into the trash");
+
+    std::fs::remove_file(obstacle).unwrap();
+    site.wait_for_copies(0, 1).await;
+    site.run("keyspace undelete a");
+    assert_eq!(site.value("a"), "kept");
+}
+
 mod slow {
     use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn an_undelete_works_with_the_trash_on_another_file_system() {
+        let Some(mut site) = Site::start(ClusterSpec::new(3).on(Engines::Mixed)).await else { return };
+        let device = |dir: &Path| dir.metadata().unwrap().dev();
+        let mut others = ["/dev/shm", "/var/tmp"].into_iter().filter_map(|dir| tempfile::tempdir_in(dir).ok());
+        let Some(other) = others.find(|dir| device(dir.path()) != device(site.cluster.dir())) else {
+            return skip("a second file system");
+        };
+        for member in 0..3 {
+            let trash = other.path().join(member.to_string());
+            std::fs::create_dir(&trash).unwrap();
+            symlink(trash, site.cluster.data_dir(member).join("trash")).unwrap();
+        }
+        site.create("a", "kept").await;
+        let (_, acknowledged) = delete_under_load(&site, "a").await;
+        site.cluster.crash_all();
+        site.cluster.wait_serving().await;
+
+        site.run("keyspace undelete a");
+        assert_eq!(missing_keys(&site, "a", &acknowledged), [""; 0]);
+        for member in 0..3 {
+            site.wait_for_copies(member, 0).await;
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn without_a_trash_only_a_purge_erases_writes_that_the_backup_lacks() {
+        let Some(site) = Site::start(ClusterSpec::new(1).quorate_flag("--trash-retention=0s")).await else { return };
+        site.create("a", "1").await;
+        site.run(&format!("keyspace update a --backup-url file://{}/master.key/below", site.cluster.dir().display()));
+        site.fails("keyspace delete a --yes", "has not received its last writes");
+        assert_eq!(site.value("a"), "1");
+        site.run("keyspace delete a --yes --purge");
+
+        site.create("b", "1").await;
+        eventually("a complete backup", async || site.output(None, "keyspace delete b --yes").status.success()).await;
+    }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn backups_continue_after_an_undelete_and_have_the_last_writes_before_a_deletion() {

@@ -32,6 +32,7 @@ pub struct RestoreOptions {
     /// `None` derives the revision from the clock.
     revision_bump: Option<u64>,
     skip_hash_check: bool,
+    may_exceed_quota: bool,
     is_migration: bool,
     /// A cluster ID and a revision.
     replaces: Option<(u64, i64)>,
@@ -67,6 +68,12 @@ impl RestoreOptions {
     /// Accepts a file whose trailing SHA-256 is missing or wrong. Embedded checksums are still verified.
     pub fn skip_hash_check(mut self, skip: bool) -> Self {
         self.skip_hash_check = skip;
+        self
+    }
+
+    /// Accepts a file of any size, although the keyspace gets the quota in the settings.
+    pub fn may_exceed_quota(mut self, allow: bool) -> Self {
+        self.may_exceed_quota = allow;
         self
     }
 
@@ -133,6 +140,7 @@ impl Client {
         start.settings = Some(options.settings.settings);
         start.revision_bump = options.revision_bump.unwrap_or(BUMP_BY_CLOCK);
         start.skip_hash_check = options.skip_hash_check;
+        start.may_exceed_quota = options.may_exceed_quota;
         start.is_migration = options.is_migration;
         if let Some((cluster_id, revision)) = options.replaces {
             start.replaces_cluster_id = cluster_id;

@@ -579,7 +579,7 @@ pub struct Replica {
 pub struct Request {
     #[prost(
         oneof = "request::Kind",
-        tags = "1, 20, 2, 7, 8, 9, 12, 13, 14, 3, 4, 5, 6, 10, 11, 15, 16"
+        tags = "1, 20, 2, 7, 8, 9, 12, 13, 14, 3, 4, 5, 6, 10, 11, 15, 16, 150"
     )]
     pub kind: ::core::option::Option<request::Kind>,
 }
@@ -628,7 +628,17 @@ pub mod request {
         Purge(super::Purge),
         #[prost(message, tag = "16")]
         SurveyedDelete(super::SurveyedDelete),
+        #[prost(message, tag = "150")]
+        Replace(::prost::alloc::boxed::Box<super::Replace>),
     }
+}
+/// Deletes a keyspace and restores another with its name and settings, in one log entry. Version 0.4.0 rejects it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Replace {
+    #[prost(message, optional, tag = "1")]
+    pub delete: ::core::option::Option<SurveyedDelete>,
+    #[prost(message, optional, tag = "2")]
+    pub create: ::core::option::Option<Create>,
 }
 /// A deletion, with what the sender has learned for the tombstone. Version 0.4.0 knows only `delete`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -718,6 +728,16 @@ pub struct Rejection {
     /// The name of the keyspace, or an explanation.
     #[prost(string, tag = "2")]
     pub text: ::prost::alloc::string::String,
+    /// Set if a restore has stalled. Its keyspace then exists. Version 0.4.0 shows `text`.
+    #[prost(message, optional, tag = "150")]
+    pub stall: ::core::option::Option<Stall>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Stall {
+    #[prost(string, tag = "1")]
+    pub keyspace: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "2")]
+    pub problems: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Create {
@@ -789,6 +809,8 @@ pub struct UploadBegin {
     /// As in KeyspaceRestoreStart.
     #[prost(bool, tag = "7")]
     pub is_migration: bool,
+    #[prost(bool, tag = "150")]
+    pub may_exceed_quota: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UploadState {
@@ -1166,6 +1188,16 @@ pub struct RecoveryResponse {
     /// With `trash`: the replicas that still had files just before, and so may yet arrive there.
     #[prost(uint32, repeated, tag = "6")]
     pub stored_replica_ids: ::prost::alloc::vec::Vec<u32>,
+    /// Those of them whose last attempt to get there failed.
+    #[prost(message, repeated, tag = "150")]
+    pub stuck_replicas: ::prost::alloc::vec::Vec<StuckReplica>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StuckReplica {
+    #[prost(uint32, tag = "1")]
+    pub id: u32,
+    #[prost(string, tag = "2")]
+    pub error: ::prost::alloc::string::String,
 }
 /// Has the receiver copy an entry from the trash of a member that is leaving.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

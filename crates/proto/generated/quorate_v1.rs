@@ -2729,8 +2729,8 @@ pub struct KeyspaceSettings {
     #[prost(bool, optional, tag = "14")]
     pub has_chosen_replicas: ::core::option::Option<bool>,
     /// Only for a new keyspace, and not stored: whether it may take the name of a deleted one, whose USER@KEYSPACE
-    /// certificates are then valid in it. Matters only with `--client-cert-auth`. By default, true for KeyspaceRestore and
-    /// for a keyspace that returns from the trash under its own name, and otherwise false.
+    /// certificates are then valid in it. Matters only with `--client-cert-auth`. By default, true only for a keyspace
+    /// that returns from the trash under its own name.
     #[prost(bool, optional, tag = "15")]
     pub reuse_name: ::core::option::Option<bool>,
 }
@@ -2807,6 +2807,9 @@ pub struct KeyspaceRestoreStart {
     pub replaces_cluster_id: u64,
     #[prost(int64, tag = "8")]
     pub replaces_revision: i64,
+    /// Accepts a file of any size, although the keyspace gets the quota in `settings`.
+    #[prost(bool, tag = "150")]
+    pub may_exceed_quota: bool,
 }
 /// Describes a restored keyspace.
 #[non_exhaustive]
@@ -2874,6 +2877,9 @@ pub struct KeyspaceListRequest {
     /// Selects one keyspace, which must exist. Empty for all.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
+    /// Names that the caller plans to create. The call fails if one of them would need `reuse_name`.
+    #[prost(string, repeated, tag = "150")]
+    pub new_names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The state of keyspaces.
 #[non_exhaustive]

@@ -179,6 +179,12 @@ mod slow {
         assert!(site.run_in("a", "auth status").contains("Authentication Status: true"));
         assert!(site.run("keyspace status a -w json").contains("\"weight\":3"));
 
+        // The certificates of the earlier tenant would open the source's data.
+        site.run("keyspace delete neighbour --yes");
+        let follow = migrate.trim_end_matches(" --cutover");
+        let said = text(site.output(Some("neighbour"), &format!("{follow} {admin}")), false);
+        assert!(said.contains("--reuse-name"), "{said}");
+
         // A source that needs no snapshot needs no administrator either.
         let small = Cluster::start(&etcd, 1, &[]).await;
         small.client.put("k", "small", None).await.unwrap();

@@ -103,13 +103,18 @@ impl<'a> AuthPlanner<'a, '_> {
     }
 
     fn update_password(&mut self, name: &str, user: &'a User, existing: &ObservedUser) -> Result<(), Error> {
-        let replace = AuthOperation::ReplaceUser { password: user.password.as_ref(), roles: existing.roles.clone() };
+        let keyspace = self.keyspace;
+        let replace = || replacement(keyspace, name, user, existing);
         let Some(password) = &user.password else {
             let has_password = matches!(existing.password, Password::Same | Password::Different);
             // The password is looked for only when pruning. A new keyspace's root has one that nobody knows.
             if has_password && name != ROOT {
                 let change = self.change(Action::Delete, Kind::User, name, "password");
-                if self.is_protected(name) { self.spare(&change) } else { self.delete(change, replace) }
+                if self.is_protected(name) {
+                    self.spare(&change);
+                } else {
+                    self.delete(change, replace()?);
+                }
             }
             return Ok(());
         };
@@ -125,11 +130,11 @@ impl<'a> AuthPlanner<'a, '_> {
                     self.keyspace
                 )));
             }
-            Password::Absent => replace,
+            Password::Absent => replace()?,
             Password::NotCompared if !self.is_enabling() => return Ok(()),
             // If a user was created without a password, setting one succeeds and has no effect. For other users the
             // next comparison finds that, but root cannot be replaced once authentication is on.
-            Password::NotCompared if name == ROOT => replace,
+            Password::NotCompared if name == ROOT => replace()?,
             Password::NotCompared => AuthOperation::SetPassword(password),
         };
         self.push(self.change(Action::Update, Kind::User, name, "password"), operation);
@@ -224,4 +229,24 @@ impl<'a> AuthPlanner<'a, '_> {
              certificate of a user of that keyspace who has the root role"
         )))
     }
+}
+
+/// Deletes a user and adds it again. If the run is killed in between, the next one knows only the declared roles.
+fn replacement<'a>(
+    keyspace: &str,
+    name: &str,
+    user: &'a User,
+    existing: &ObservedUser,
+) -> Result<AuthOperation<'a>, Error> {
+    let is_roots_own = |role: &str| name == ROOT && role == ROOT;
+    let undeclared = existing.roles.iter().find(|role| !user.roles.contains(*role) && !is_roots_own(role));
+    if let Some(role) = undeclared.filter(|_| !user.has_exact_roles) {
+        return Err(Error::Refused(format!(
+            "user {} of keyspace {keyspace} must be recreated for its password, and an interruption would lose its \
+             role {}; declare its `roles`",
+            shown(name),
+            shown(role)
+        )));
+    }
+    Ok(AuthOperation::ReplaceUser { password: user.password.as_ref(), roles: existing.roles.clone() })
 }

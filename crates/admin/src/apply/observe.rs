@@ -11,12 +11,13 @@ use quorate_proto::etcdserverpb::{
     AuthRoleGetRequest, AuthRoleListRequest, AuthStatusRequest, AuthUserGetRequest, AuthUserListRequest,
     AuthenticateRequest,
 };
+use quorate_proto::quorate_v1::KeyspaceListRequest;
 use tokio::time::{Instant, sleep};
 
 use super::cluster::unthrottled;
 use super::desired::{Access, KeyRange, Permissions, Scope, Secret};
 use super::error::{is_rejected, rejection};
-use super::{Error, ROOT};
+use super::{DEFAULT_KEYSPACE, Error, ROOT};
 
 const READY_WAIT_MAX: Duration = Duration::from_secs(60);
 const READY_POLL: Duration = Duration::from_millis(200);
@@ -119,6 +120,19 @@ pub(super) async fn keyspaces(client: &Client) -> Result<Vec<KeyspaceStatus>, Er
     }
     let (member, _) = select_ok(reads).await.map_err(failed())?;
     member.keyspace_list().await.map_err(failed())
+}
+
+/// Fails if the cluster keeps one of these names for the tenant of a deleted keyspace.
+pub(super) async fn check_new_names(client: &Client, names: Vec<String>) -> Result<(), Error> {
+    if names.is_empty() {
+        return Ok(());
+    }
+    let mut request = KeyspaceListRequest::default();
+    // Spares the members a survey of all keyspaces.
+    DEFAULT_KEYSPACE.clone_into(&mut request.name);
+    request.new_names = names;
+    let listed = client.keyspaces().keyspace_list(request).await;
+    listed.map(drop).map_err(Error::during("cannot create the declared keyspaces"))
 }
 
 /// The zones of all members. `None` if one does not respond.

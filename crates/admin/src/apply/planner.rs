@@ -148,6 +148,9 @@ impl<'a> Planner<'a> {
 
         let session = self.cluster.log_in(keyspace, top).await?;
         let existing = observe::keyspaces(&session.client).await?;
+        let is_new = |name: &String| existing.iter().all(|status| status.name != *name);
+        let new_names = declared.iter().map(|keyspace| keyspace.name.clone()).filter(is_new).collect();
+        observe::check_new_names(&session.client, new_names).await?;
         let members = session.client.cluster().member_list(MemberListRequest { linearizable: true }).await;
         let needs_zones = declared.iter().any(|keyspace| keyspace.settings.leader_zone.is_some());
         let surroundings = Surroundings {

@@ -5,6 +5,8 @@ use crate::env::in_real_time;
 use crate::fleet::KeyspaceError;
 use crate::fleet::admin::deletion::surveyed_deletion;
 use crate::fleet::admin::final_backup::{complete_backups, has_backup};
+use crate::fleet::survey::Survey;
+use quorate_proto::fleet_v1::KeyspaceRecord;
 use quorate_proto::fleet_v1::request::Kind;
 use quorate_proto::quorate_v1::KeyspaceDeleteRequest;
 use quorate_proto::quorate_v1::{KeyspaceDeleteResponse, KeyspaceUndeleteRequest, KeyspaceUndeleteResponse};
@@ -25,7 +27,8 @@ impl Node {
     /// # Errors
     /// [`KeyspaceError::NotFound`]; [`KeyspaceError::Invalid`] for the default keyspace or a
     /// [protected](crate::KeyspaceSettings::protect()) one; [`KeyspaceError::Placement`] if its members lack the disk
-    /// space to keep it, so that it can only be [purged](Node::purge_keyspace); no leader in time.
+    /// space to keep it, or they keep no trash and its backup is behind, so that it can only be
+    /// [purged](Node::purge_keyspace); no leader in time.
     pub async fn delete_keyspace(&self, name: &str) -> Result<(), KeyspaceError> {
         self.delete_keyspace_with(deletion(name, false)).await.map(drop)
     }
@@ -57,23 +60,39 @@ impl Node {
             return Ok(fleet.submit(Kind::Delete(request)).await?.deletion.unwrap_or_default());
         };
         fleet.deletions.check_deletable(&record, &request)?;
-        let deletion = if request.purge() {
+        let is_purge = request.purge();
+        let deletion = if is_purge {
             Kind::Delete(request)
         } else {
-            let survey = Box::pin(fleet.surveyor.survey(Some(record.id))).await?;
-            let reserve_bytes = fleet.cluster().state.store.last_engine_disk().map_or(0, |disk| disk.reserve_bytes());
-            fleet.deletions.check_keepable(&record, &survey, reserve_bytes)?;
-            surveyed_deletion(request, &record, &survey)
+            surveyed_deletion(request, &record, &self.survey_for_trash(&record).await?)
         };
         let has_backup = has_backup(&record, &fleet.config.options);
         let call = |member, request| fleet.call(member, request);
         let complete_until = if has_backup { Box::pin(complete_backups(&record, call)).await } else { None };
+        let is_backup_behind = has_backup && complete_until.is_none();
+        if is_backup_behind && !is_purge && fleet.deletions.retention_seconds() == 0 {
+            let name = &record.name;
+            return Err(KeyspaceError::Placement(format!(
+                "the backup of keyspace {name:?} has not received its last writes, and the members keep no trash; \
+                 nothing was deleted. See `quorate keyspace status {name}`, or erase those writes too with `quorate \
+                 keyspace delete {name} --purge`"
+            )));
+        }
         let mut response = fleet.submit(deletion).await?.deletion.unwrap_or_default();
         response.is_backup_behind = has_backup && complete_until.is_none_or(|until| until <= Instant::now());
         if response.is_backup_behind {
             tracing::warn!(keyspace = record.name, "the backup of a deleted keyspace may lack its last writes");
         }
         Ok(response)
+    }
+
+    /// Surveys the keyspace's replicas, and fails if their members could not keep them in the trash.
+    pub(super) async fn survey_for_trash(&self, record: &KeyspaceRecord) -> Result<Survey, KeyspaceError> {
+        let fleet = self.fleet();
+        let survey = Box::pin(fleet.surveyor.survey(Some(record.id))).await?;
+        let reserve_bytes = fleet.cluster().state.store.last_engine_disk().map_or(0, |disk| disk.reserve_bytes());
+        fleet.deletions.check_keepable(record, &survey, reserve_bytes)?;
+        Ok(survey)
     }
 
     /// Brings back the keyspace with this name that was deleted last, with every acknowledged write, its history, users,

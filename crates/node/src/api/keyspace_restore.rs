@@ -2,12 +2,14 @@
 
 use crate::api::Node;
 use crate::common::revision_clock::revision_at;
+use crate::fleet::admin::deletion::with_auth_switch;
 use crate::fleet::{KeyspaceError, Relay};
 use quorate_core::auth::PasswordHash;
-use quorate_proto::fleet_v1::UploadBegin;
+use quorate_proto::fleet_v1::{KeyspaceRecord, SurveyedDelete, UploadBegin};
 use quorate_proto::quorate_v1::{KeyspaceDeleteRequest, KeyspaceSettings, KeyspaceStatus};
 use quorate_proto::settings::BUMP_BY_CLOCK;
 use quorate_storage::bump_to;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
@@ -27,6 +29,8 @@ pub struct KeyspaceRestore {
     pub revision_bump: u64,
     /// Accepts a file whose trailing SHA-256 is missing or wrong. Embedded checksums are still verified.
     pub skip_hash_check: bool,
+    /// Accepts a file of any size, although the keyspace gets the quota in `settings`.
+    pub may_exceed_quota: bool,
 }
 
 impl Default for KeyspaceRestore {
@@ -36,6 +40,7 @@ impl Default for KeyspaceRestore {
             root_password: None,
             revision_bump: BUMP_BY_CLOCK,
             skip_hash_check: false,
+            may_exceed_quota: false,
         }
     }
 }
@@ -120,7 +125,8 @@ impl Node {
     ) -> Result<KeyspaceUpload, KeyspaceError> {
         if let Some(replaced) = replaced {
             self.check_manager().await?;
-            restore.settings = self.settings_of_replaced(name, replaced).await?;
+            restore.settings = self.record_of_replaced(name, replaced).await?.settings.clone().unwrap_or_default();
+            restore.settings.reuse_name = Some(true);
         }
         Ok(KeyspaceUpload { replaced, ..self.begin_upload(name, restore, true).await? })
     }
@@ -133,7 +139,9 @@ impl Node {
     ) -> Result<KeyspaceUpload, KeyspaceError> {
         self.check_manager().await?;
         self.default.check_not_lost().await?;
-        let KeyspaceRestore { settings, root_password, revision_bump, skip_hash_check } = restore;
+        let KeyspaceRestore { mut settings, root_password, revision_bump, skip_hash_check, may_exceed_quota } = restore;
+        // A snapshot does not tell whose data it has.
+        settings.reuse_name.get_or_insert(false);
         let revision_bump = if revision_bump == BUMP_BY_CLOCK {
             bump_to(revision_at(Duration::from_millis(self.running().env.wall_clock_ms())))
         } else {
@@ -145,6 +153,7 @@ impl Node {
             revision_bump,
             skip_hash_check,
             is_migration,
+            may_exceed_quota,
             ..Default::default()
         };
         let relay = Relay::begin(self.running().fleet.clone(), request).await?;
@@ -152,7 +161,7 @@ impl Node {
     }
 
     /// Fails if the keyspace has changed, or may not be deleted.
-    async fn settings_of_replaced(&self, name: &str, replaced: Replaced) -> Result<KeyspaceSettings, KeyspaceError> {
+    async fn record_of_replaced(&self, name: &str, replaced: Replaced) -> Result<Arc<KeyspaceRecord>, KeyspaceError> {
         let status = self.status_of(name).await?;
         if status.cluster_id != replaced.cluster_id || status.revision != replaced.revision {
             return Err(KeyspaceError::Invalid(format!(
@@ -162,13 +171,22 @@ impl Node {
         let catalog = self.fleet().catalog()?;
         let record = catalog.find(name).ok_or_else(|| KeyspaceError::NotFound(name.to_owned()))?;
         self.fleet().deletions.check_deletable(record, &deletion(name, replaced))?;
-        Ok(record.settings.clone().unwrap_or_default())
+        Ok(record.clone())
+    }
+
+    /// Does not wait for the keyspace's backup, because the migration's source has all of its data.
+    async fn deletion_of_replaced(&self, name: &str, replaced: Replaced) -> Result<SurveyedDelete, KeyspaceError> {
+        self.check_manager().await?;
+        let record = self.record_of_replaced(name, replaced).await?;
+        let survey = self.survey_for_trash(&record).await?;
+        Ok(with_auth_switch(deletion(name, replaced), &record, &survey))
     }
 }
 
 fn deletion(name: &str, replaced: Replaced) -> KeyspaceDeleteRequest {
     let mut request = KeyspaceDeleteRequest::default();
     request.name = name.to_owned();
+    request.purge = Some(false);
     request.cluster_id = replaced.cluster_id;
     request
 }
@@ -188,13 +206,13 @@ impl KeyspaceUpload {
     /// As [`KeyspaceUpload::write`] and [`Node::create_keyspace`]; [`KeyspaceError::Invalid`] if the file is corrupt or
     /// truncated; [`KeyspaceError::RestoreStalled`].
     pub async fn finish(mut self) -> Result<RestoredKeyspace, KeyspaceError> {
+        let mut replaces = None;
         if let Some(replaced) = self.replaced {
             self.relay.build().await?;
-            self.node.settings_of_replaced(&self.name, replaced).await?;
-            Box::pin(self.node.delete_keyspace_with(deletion(&self.name, replaced))).await?;
+            replaces = Some(Box::pin(self.node.deletion_of_replaced(&self.name, replaced)).await?);
         }
         let hash = self.root_password.map(|hash| hash.expose().to_owned().into()).unwrap_or_default();
-        let has_backup_auth = self.relay.finish(hash).await?;
+        let has_backup_auth = self.relay.finish(hash, replaces).await?;
         Ok(RestoredKeyspace { status: self.node.status_of(&self.name).await?, has_backup_auth })
     }
 }

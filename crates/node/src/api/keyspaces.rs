@@ -107,6 +107,16 @@ impl Node {
         self.status_of(name).await
     }
 
+    /// Fails if creating a keyspace with one of these names would need [`KeyspaceSettings::reuse_name`].
+    #[doc(hidden)]
+    pub async fn check_new_keyspace_names(&self, names: &[String]) -> Result<(), KeyspaceError> {
+        self.check_observer(Confirmation::IfStale).await?;
+        self.refresh_catalog().await;
+        let (catalog, survey) = (self.fleet().catalog()?, self.fleet().surveyor.survey_members().await?);
+        let mut free = names.iter().filter(|name| catalog.find(name).is_none());
+        free.try_for_each(|name| fleet::admin::checks::check_name_is_new(name, &catalog, &survey))
+    }
+
     /// Gives autopilot time to make the standbys catalog-only, so that the caller's next write does not reach them.
     async fn wait_for_standbys(&self) {
         let is_standby = |it: &RaftMember| !it.voter && !it.node.promote && !it.node.catalog_only;

@@ -75,7 +75,7 @@ impl Node {
         restore: KeyspaceRestore,
     ) -> Result<KeyspaceStatus, KeyspaceError> {
         self.check_manager().await?;
-        let KeyspaceRestore { settings, root_password, revision_bump, skip_hash_check } = restore;
+        let KeyspaceRestore { settings, root_password, revision_bump, skip_hash_check, may_exceed_quota } = restore;
         let request = TrashRestore {
             id: id.to_owned(),
             upload: Some(UploadBegin {
@@ -83,6 +83,7 @@ impl Node {
                 settings: Some(settings),
                 revision_bump: if revision_bump == BUMP_BY_CLOCK { 0 } else { revision_bump },
                 skip_hash_check,
+                may_exceed_quota,
                 ..UploadBegin::default()
             }),
             root_password_hash: root_password.map(|hash| hash.expose().to_owned().into()).unwrap_or_default(),

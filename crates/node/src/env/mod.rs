@@ -109,6 +109,11 @@ pub trait Env: Send + Sync + 'static {
         os::remove_dir(dir)
     }
 
+    /// Whether [`Self::move_engine_dir`] can move between these directories, which need not exist yet.
+    fn is_same_mount(&self, _dir: &Path, _other: &Path) -> bool {
+        true
+    }
+
     /// Durably moves the directory of a closed engine, within one file system.
     ///
     /// # Errors

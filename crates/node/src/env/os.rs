@@ -15,7 +15,7 @@ use std::fs::{OpenOptions, Permissions};
 use std::future::Future;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
@@ -177,6 +177,15 @@ impl Env for OsEnv {
     fn lock_dir(&self, dir: &Path) -> io::Result<Box<dyn Send + Sync>> {
         let file = OpenOptions::new().create(true).truncate(false).write(true).mode(0o600).open(dir.join("LOCK"))?;
         if file.try_lock_exclusive()? { Ok(Box::new(file)) } else { Err(io::ErrorKind::WouldBlock.into()) }
+    }
+
+    fn is_same_mount(&self, dir: &Path, other: &Path) -> bool {
+        let existing =
+            |dir: &Path| dir.ancestors().find_map(|dir| Some((dir.join(".absent"), dir.metadata().ok()?.dev())));
+        let Some(((from, device), (to, other_device))) = existing(dir).zip(existing(other)) else { return true };
+        // Bind mounts share their device. Linux compares the mounts before it finds that there is no such file.
+        device == other_device
+            && !std::fs::rename(from, to).is_err_and(|error| error.kind() == io::ErrorKind::CrossesDevices)
     }
 
     fn patience(&self) -> Patience {

@@ -60,19 +60,27 @@ impl From<Rejection> for KeyspaceError {
 impl KeyspaceError {
     /// The form in which the leader returns this error to another member.
     pub(crate) fn into_rejection(self) -> Result<pb::Rejection, Error> {
+        let mut stall = None;
         let (kind, text) = match self {
             Self::NotFound(name) | Self::NotServedHere { name, .. } => (RejectionKind::NotFound, name),
             Self::Exists(name) => (RejectionKind::Exists, name),
             Self::Invalid(text) => (RejectionKind::Invalid, text),
             Self::Placement(text) => (RejectionKind::Placement, text),
             Self::Upload(text) => (RejectionKind::Upload, text),
-            Self::RestoreStalled { .. } => return Err(Error::Timeout),
+            Self::RestoreStalled { name, problems } => {
+                let text = format!("the restore of keyspace {name:?} has stalled{}", list(&problems));
+                stall = Some(pb::Stall { keyspace: name, problems });
+                (RejectionKind::Upload, text)
+            }
             Self::Node(error) => return Err(error),
         };
-        Ok(pb::Rejection { kind: kind.into(), text })
+        Ok(pb::Rejection { kind: kind.into(), text, stall })
     }
 
     pub(crate) fn from_rejection(rejection: pb::Rejection) -> Self {
+        if let Some(pb::Stall { keyspace, problems }) = rejection.stall {
+            return Self::RestoreStalled { name: keyspace, problems };
+        }
         match rejection.kind() {
             RejectionKind::NotFound => Self::NotFound(rejection.text),
             RejectionKind::Exists => Self::Exists(rejection.text),
@@ -80,5 +88,16 @@ impl KeyspaceError {
             RejectionKind::Placement => Self::Placement(rejection.text),
             RejectionKind::Upload => Self::Upload(rejection.text),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_problems_of_a_stalled_restore_reach_another_member() {
+        let stalled = KeyspaceError::RestoreStalled { name: "a".into(), problems: vec!["n2: disk failure".into()] };
+        assert_eq!(stalled.clone().into_rejection().map(KeyspaceError::from_rejection), Ok(stalled));
     }
 }

@@ -1,7 +1,7 @@
 //! Drives a restore from the member that the client calls. The data only passes through this member's memory, unless
 //! it is the one chosen for the first replica.
 
-use super::admin::checks::{check_available, check_name_is_new, check_undeletable, new_record};
+use super::admin::checks::{check_available, check_name_is_new, check_replaceable, check_undeletable, new_record};
 use super::error::KeyspaceError;
 use super::placement::loads::Loads;
 use super::survey::{Condition, Survey};
@@ -14,7 +14,7 @@ use bytes::{Bytes, BytesMut};
 use quorate_core::MemberId;
 use quorate_proto::fleet_v1::request::Kind;
 use quorate_proto::fleet_v1::upload::Step;
-use quorate_proto::fleet_v1::{self as pb, Create, KeyspaceRecord, UploadBegin, UploadState};
+use quorate_proto::fleet_v1::{self as pb, Create, KeyspaceRecord, Replace, SurveyedDelete, UploadBegin, UploadState};
 use quorate_proto::settings::zone_list;
 use std::sync::Arc;
 use std::time::Duration;
@@ -91,6 +91,7 @@ async fn admit(fleet: &Fleet, request: &UploadBegin) -> Result<Admitted, Keyspac
     let survey = fleet.surveyor.survey_members().await?;
     let mut given = request.settings.clone().unwrap_or_default();
     fleet.keyspaces.check_members_allow(&given).await?;
+    // Only a member of version 0.4.0 leaves the field out, and its clients cannot set it.
     let may_reuse_name = given.reuse_name.unwrap_or(true);
     // A snapshot does not record the zones to which its data was limited.
     let brings_settings = request.undeletes.is_some() || catalog.find(&request.name).is_some();
@@ -98,8 +99,9 @@ async fn admit(fleet: &Fleet, request: &UploadBegin) -> Result<Admitted, Keyspac
         given.zones = catalog.former_zones(&request.name).map(|zones| zone_list(zones.to_vec()));
     }
     let record = new_record(request.name.clone(), given, request.undeletes.is_some(), &survey)?;
-    // A migration may free the name once its upload is complete.
-    if !request.is_migration || catalog.find(&record.name).is_none() {
+    if request.is_migration && catalog.find(&record.name).is_some() {
+        check_replaceable(&record.name, &survey)?;
+    } else {
         check_available(&record.name, &catalog, &survey)?;
     }
     if !may_reuse_name {
@@ -204,8 +206,12 @@ impl Relay {
     }
 
     /// Creates the keyspace, and waits until it serves. Returns whether the backup has authentication on, in which case
-    /// the password is not used.
-    pub async fn finish(mut self, root_password_hash: Bytes) -> Result<bool, KeyspaceError> {
+    /// the password is not used. `replaces` deletes the keyspace that has the name, in the same log entry.
+    pub async fn finish(
+        mut self,
+        root_password_hash: Bytes,
+        replaces: Option<SurveyedDelete>,
+    ) -> Result<bool, KeyspaceError> {
         let has_auth = self.build().await?;
         let Target { fleet, upload_id, member, .. } = &*self.target;
         let create = Create {
@@ -215,8 +221,12 @@ impl Relay {
             staged: Some(pb::Staged { upload_id: *upload_id, member_id: *member, has_auth }),
             undeletes: self.request.undeletes,
         };
+        let request = match replaces {
+            Some(delete) => Kind::Replace(Box::new(Replace { delete: Some(delete), create: Some(create) })),
+            None => Kind::Create(create),
+        };
         self.must_cancel = false;
-        if let Err(error) = fleet.submit(Kind::Create(create)).await {
+        if let Err(error) = fleet.submit(request).await {
             // After a general failure the record may still commit, and then needs the upload.
             if !matches!(error, KeyspaceError::Node(_)) {
                 self.target.cancel().await;

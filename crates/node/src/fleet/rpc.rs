@@ -63,6 +63,7 @@ impl Fleet {
             Kind::Recover(_) => return Err(Error::NotCapable),
             Kind::ScaleDown(request) => self.members.scale_down(request.member_ids).await,
             Kind::Create(create) => self.keyspaces.create(create).await,
+            Kind::Replace(replace) => self.keyspaces.replace(*replace, &self.deletions).await,
             Kind::Update(update) => self.keyspaces.update(update).await,
             Kind::Delete(delete) => self.deletions.delete(&delete, None, deletion.insert(Default::default())).await,
             Kind::SurveyedDelete(pb::SurveyedDelete { request, is_auth_enabled }) => {

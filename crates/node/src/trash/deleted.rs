@@ -31,8 +31,8 @@ pub(crate) fn is_short_of_space(neighbour: &Store, bytes: u64) -> Result<bool, E
 }
 
 impl Trash {
-    /// Applies the replica's whole log, and renames its engine into the trash. An engine that something else keeps open
-    /// cannot be renamed, and is copied instead.
+    /// Applies the replica's whole log, and renames its engine into the trash. An engine that something else keeps open,
+    /// or that is on another mount, cannot be renamed, and is copied instead.
     pub fn keep_deleted(&self, replica: Closing) -> Result<(), Error> {
         let Closing { keyspace_id, files, log, store, is_trusted } = replica;
         let DataIdentity { cluster_id, member_id: member, .. } = self.identity;
@@ -60,7 +60,7 @@ impl Trash {
         origin.is_intact = is_trusted && !has_gap && store.corruption().is_none();
         let mut entry = self.describe(&files.keyspace, log, &history, standing.last_log, "its keyspace was deleted");
         entry.deleted_replica = Some(origin);
-        if store.is_shared() {
+        if store.is_shared() || !self.can_rename_engines() {
             return self.write(entry, &store, Some(log));
         }
         // If a recovery undoes the deletion before the rename, the uncommitted entries must not return to the group.

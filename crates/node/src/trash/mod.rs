@@ -6,6 +6,7 @@
 //!
 //! The engine of a deleted keyspace is renamed into the trash, and an undelete [renames it back](reuse). `trash/ID.entry`
 //! exists before it arrives and until it has left, so a crash can leave an entry without an engine, but not the reverse.
+//! If the trash and the replicas are on different mounts, the data is copied both ways, like that of any other entry.
 
 mod deleted;
 pub(crate) mod error;
@@ -19,6 +20,7 @@ use crate::common::error::{Context, Error};
 use crate::common::settings::Settings;
 use crate::data_dir::encryption::Ciphers;
 use crate::data_dir::identity::{DataIdentity, missing_identity, store_identity, stored_identity};
+use crate::data_dir::replicas::KEYSPACES_DIR;
 use crate::data_dir::storage::open_store;
 use crate::data_dir::text_file::{read_message, remove_file, write_message, write_text};
 use crate::env::Env;
@@ -56,6 +58,8 @@ pub(crate) struct Trash {
     open: Mutex<BTreeMap<String, Weak<Store>>>,
     /// Held while files change.
     changing: Mutex<()>,
+    /// Why the last attempt to take a replica out of service failed, by replica ID. An undelete reports it.
+    pub stuck_replicas: Mutex<BTreeMap<u32, String>>,
 }
 
 impl Trash {
@@ -75,6 +79,7 @@ impl Trash {
             entries: Mutex::default(),
             open: Mutex::default(),
             changing: Mutex::default(),
+            stuck_replicas: Mutex::default(),
         };
         let names = match env.disk().list(&trash.dir) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
@@ -159,6 +164,11 @@ impl Trash {
         self.config.engine.path(&self.dir).is_some()
     }
 
+    /// Whether an engine can be renamed between the trash and the replicas of named keyspaces.
+    fn can_rename_engines(&self) -> bool {
+        self.env.is_same_mount(&self.dir, &self.config.data_dir.join(KEYSPACES_DIR))
+    }
+
     pub fn has(&self, id: &str) -> bool {
         self.entries.lock().contains_key(id)
     }
@@ -241,8 +251,8 @@ impl Trash {
         if self.has(&entry.id) {
             return Ok(());
         }
-        let partial = self.begin(entry, source.engine_usage()?.file_bytes, source)?;
-        let copy = partial.create_store()?;
+        let partial = self.begin(entry)?;
+        let copy = partial.create_store(source.engine_usage()?.file_bytes)?;
         let applied = raft::copy_store(source, &copy)?;
         if let Some(log) = log.filter(|log| raft::log_continues(log, raft::last_of(applied))) {
             raft::apply_whole_log(log, &copy)?;
@@ -250,17 +260,14 @@ impl Trash {
         partial.finish(copy)
     }
 
-    /// Begins an entry that the trash does not have. `neighbour` is any store on the same disk.
-    pub fn begin(&self, mut entry: TrashEntry, needed_bytes: u64, neighbour: &Store) -> Result<Partial<'_>, Error> {
+    /// Begins an entry that the trash does not have.
+    pub fn begin(&self, mut entry: TrashEntry) -> Result<Partial<'_>, Error> {
         // The ID becomes a file name, and may come from a peer.
         if entry.id.is_empty() || !entry.id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             return Err(TrashError::InvalidId { id: entry.id.clone() }.into());
         }
         if !self.is_durable() {
             return Err(TrashError::MemoryEngine.into());
-        }
-        if neighbour.engine_disk()?.is_some_and(|disk| disk.spare_bytes() < needed_bytes) {
-            return Err(TrashError::NoSpace { needed_bytes }.into());
         }
         self.create_dir()?;
         write_text(self.env.disk().as_ref(), &self.dir, &self.path(&entry.id, PARTIAL), "")?;
@@ -327,12 +334,16 @@ pub(crate) struct Partial<'a> {
 }
 
 impl Partial<'_> {
-    pub fn create_store(&self) -> Result<Arc<Store>, Error> {
+    /// Fails unless `needed_bytes` fit on the trash's disk, which only a store in the trash can tell.
+    pub fn create_store(&self, needed_bytes: u64) -> Result<Arc<Store>, Error> {
         let env = self.trash.env.as_ref();
         let config = self.trash.engine_config(&self.entry.id);
         let dir = &config.data_dir;
         env.remove_engine_dir(dir).and_then(|()| env.disk().create_dir_all(dir)).context(dir.display())?;
         let store = open_store(&config, env, self.trash.ciphers.as_ref())?;
+        if store.engine_disk()?.is_some_and(|disk| disk.spare_bytes() < needed_bytes) {
+            return Err(TrashError::NoSpace { needed_bytes }.into());
+        }
         store.set_compression(true)?;
         Ok(store)
     }

@@ -40,13 +40,14 @@ impl Trash {
         Ok(self.open_as_replica(&entry)?.map(|store| content_id(&entry, &store, revision_bump)))
     }
 
-    /// `None` if the entry has another engine or data key than this member's replicas, as after a rejoin.
+    /// `None` if the entry has another engine or data key than this member's replicas, as after a rejoin, or if
+    /// it is on another mount.
     fn open_as_replica(&self, entry: &TrashEntry) -> Result<Option<Arc<Store>>, Error> {
         let (_, identity, ciphers) = self.unlock(&entry.id)?;
         let is_compatible = identity.data_dir_id == self.identity.data_dir_id
             && identity.engine == self.config.engine
             && ciphers.is_some() == self.ciphers.is_some();
-        is_compatible.then(|| self.read(&entry.id)).transpose()
+        (is_compatible && self.can_rename_engines()).then(|| self.read(&entry.id)).transpose()
     }
 
     fn copies_of(&self, catalog: &Catalog, deleted_id: u32) -> Vec<TrashEntry> {

@@ -161,6 +161,7 @@ fn generate(out: &Path) -> Result<(), Box<dyn Error>> {
         .extern_path(".etcdserverpb", "crate::etcdserverpb")
         .extern_path(".mvccpb", "crate::mvccpb")
         .boxed(".quorate.fleet.v1.Request.kind.call")
+        .boxed(".quorate.fleet.v1.Request.kind.replace")
         .boxed(".quorate.fleet.v1.Response.call")
         .boxed(".quorate.fleet.v1.RecoveryRequest.step.fork")
         .boxed(".quorate.fleet.v1.RecoveryRequest.step.offer_trash")

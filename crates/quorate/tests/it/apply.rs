@@ -46,6 +46,18 @@ fn the_manuals_file_is_applied_once() {
 }
 
 #[test]
+fn a_user_is_recreated_only_if_the_next_run_would_know_its_roles() {
+    let site = Site::plain(1);
+    site.ok("user add root --no-password");
+    site.ok("role add extra");
+    site.ok("user grant-role root extra");
+    let file = |roles: &str| format!("auth: true\nusers: [{{name: root, password-file: root.password{roles}}}]");
+    assert!(site.refused(&file(""), "", 1).contains("would lose its role extra"));
+    site.apply(&file(", roles: [extra]"), "");
+    assert!(site.ok("--user root:root-secret user get root").contains("extra"));
+}
+
+#[test]
 fn a_listed_role_or_permission_is_exact_and_an_omitted_list_is_not_managed() {
     let site = Site::plain(1);
     let file = |ops: &str, app: &str| {

@@ -41,7 +41,7 @@ pub(crate) fn check_name_is_new(name: &str, catalog: &Catalog, survey: &Survey) 
     if has_client_cert_auth && catalog.former_zones(name).is_some() {
         return invalid(format!(
             "a deleted keyspace had the name {name:?}, and its certificates, such as root@{name}, would be valid in \
-             the new one; choose another name, or add --reuse-name if it is for the same tenant"
+             the new one; choose another name, or create or restore it with --reuse-name if it is for the same tenant"
         ));
     }
     Ok(())
@@ -56,6 +56,16 @@ pub(crate) fn check_available(name: &str, catalog: &Catalog, survey: &Survey) ->
         return invalid(format!("the cluster has {KEYSPACES_MAX} keyspaces, which is the limit"));
     }
     check_supported(catalog, survey)
+}
+
+/// Any member may be the leader when the upload is complete.
+pub(crate) fn check_replaceable(name: &str, survey: &Survey) -> Result<(), KeyspaceError> {
+    match survey.member_without(|support| support.is_newer_than_0_4) {
+        Some(member) => invalid(format!(
+            "member {member} runs a version that cannot replace keyspace {name:?} in one step; upgrade it first"
+        )),
+        None => Ok(()),
+    }
 }
 
 pub(crate) fn named<'a>(catalog: &'a Catalog, name: &str) -> Result<&'a KeyspaceRecord, KeyspaceError> {

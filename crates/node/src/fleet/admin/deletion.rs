@@ -51,31 +51,40 @@ impl Deletions {
                     earlier.into_iter().for_each(|deleted| purge(edit, deleted, remembers));
                     return Ok(());
                 }
-                let record = named(catalog, name)?;
-                self.check_deletable(record, request)?;
-                edit.delete(record.id);
-                if remembers && record.is_ready {
-                    edit.remember(name, zones(record));
-                }
+                response.kept_seconds =
+                    self.remove(edit, named(catalog, name)?, request, is_auth_enabled, remembers)?;
                 response.earlier_deletions = earlier.len() as u32;
-                // Only an older member leaves the field out. It would have dropped a request to purge, and it tells its
-                // client that nothing is kept.
-                let erases = request.purge.unwrap_or(true);
-                // A keyspace that is not ready has acknowledged no write.
-                response.kept_seconds = if erases || !record.is_ready { 0 } else { self.retention_seconds() };
-                if response.kept_seconds > 0 {
-                    let now_ms = self.env.wall_clock_ms();
-                    edit.add_tombstone(
-                        record,
-                        now_ms,
-                        now_ms.saturating_add(response.kept_seconds.saturating_mul(1000)),
-                        is_auth_enabled,
-                    );
-                }
-                tracing::warn!(keyspace = name, kept_seconds = response.kept_seconds, "deleting a keyspace");
                 Ok(())
             })
             .await
+    }
+
+    /// Adds the deletion of a running keyspace to `edit`. Returns for how many seconds the trash keeps it.
+    pub(super) fn remove(
+        &self,
+        edit: &mut CatalogEdit,
+        record: &KeyspaceRecord,
+        request: &KeyspaceDeleteRequest,
+        is_auth_enabled: Option<bool>,
+        remembers: bool,
+    ) -> Result<u64, KeyspaceError> {
+        self.check_deletable(record, request)?;
+        edit.delete(record.id);
+        if remembers && record.is_ready {
+            edit.remember(&record.name, zones(record));
+        }
+        // Only an older member leaves the field out. It would have dropped a request to purge, and it tells its client
+        // that nothing is kept.
+        let erases = request.purge.unwrap_or(true);
+        // A keyspace that is not ready has acknowledged no write.
+        let kept_seconds = if erases || !record.is_ready { 0 } else { self.retention_seconds() };
+        if kept_seconds > 0 {
+            let now_ms = self.env.wall_clock_ms();
+            let expires_ms = now_ms.saturating_add(kept_seconds.saturating_mul(1000));
+            edit.add_tombstone(record, now_ms, expires_ms, is_auth_enabled);
+        }
+        tracing::warn!(keyspace = record.name, kept_seconds, "deleting a keyspace");
+        Ok(kept_seconds)
     }
 
     pub fn check_deletable(
@@ -120,7 +129,8 @@ impl Deletions {
         )))
     }
 
-    fn retention_seconds(&self) -> u64 {
+    /// 0 if a deletion erases the data at once.
+    pub fn retention_seconds(&self) -> u64 {
         if !self.trash.is_durable() {
             return 0;
         }
@@ -168,7 +178,15 @@ pub(crate) fn surveyed_deletion(request: KeyspaceDeleteRequest, record: &Keyspac
     if survey.member_without(|support| support.is_newer_than_0_4).is_some() {
         return Kind::Delete(request);
     }
+    Kind::SurveyedDelete(with_auth_switch(request, record, survey))
+}
+
+pub(crate) fn with_auth_switch(
+    request: KeyspaceDeleteRequest,
+    record: &KeyspaceRecord,
+    survey: &Survey,
+) -> SurveyedDelete {
     // Replicas that are down may return with their copies, which are then better protected needlessly than not at all.
     let is_auth_enabled = survey.is_auth_enabled(record).unwrap_or(true);
-    Kind::SurveyedDelete(SurveyedDelete { request: Some(request), is_auth_enabled })
+    SurveyedDelete { request: Some(request), is_auth_enabled }
 }

@@ -1,8 +1,10 @@
 //! Creates keyspaces and changes their settings.
 
 use super::checks::{
-    check_available, check_name_is_new, check_supported, check_undeletable, named, new_record, storable,
+    check_available, check_name_is_new, check_replaceable, check_supported, check_undeletable, named, new_record,
+    storable,
 };
+use super::deletion::Deletions;
 use crate::cluster::catalog::{CatalogEdit, Deleted};
 use crate::common::keyspace_kind::KeyspaceKind;
 use crate::fleet::error::KeyspaceError;
@@ -12,7 +14,7 @@ use crate::fleet::placement::loads::Loads;
 use crate::fleet::settings::{self, invalid};
 use crate::fleet::survey::{Survey, Surveyor};
 use crate::keyspace::Group;
-use quorate_proto::fleet_v1::{Create, KeyspaceRecord, Predecessor, Replica, Restore, Staged};
+use quorate_proto::fleet_v1::{Create, KeyspaceRecord, Predecessor, Replace, Replica, Restore, Staged, SurveyedDelete};
 use quorate_proto::quorate_v1::{KeyspaceSettings, KeyspaceUpdateRequest};
 use std::sync::Arc;
 
@@ -76,51 +78,90 @@ impl KeyspaceAdmin {
     }
 
     pub async fn create(&self, request: Create) -> Edited {
-        let Create { name, settings, root_password_hash, staged, undeletes } = request;
         let survey = self.surveyor.survey_members().await?;
-        let settings = settings.unwrap_or_default();
+        let settings = request.settings.clone().unwrap_or_default();
         // The name of a staged keyspace was checked before its upload.
-        let may_reuse_name = settings.reuse_name() || staged.is_some();
-        let record = new_record(name, settings, undeletes.is_some(), &survey)?;
-        let mut record = KeyspaceRecord { root_password_hash, ..record };
+        let may_reuse_name = settings.reuse_name() || request.staged.is_some();
+        let record = new_record(request.name.clone(), settings, request.undeletes.is_some(), &survey)?;
         self.catalog
             .edit(|edit| {
                 check_available(&record.name, edit.base, &survey)?;
                 if !may_reuse_name {
                     check_name_is_new(&record.name, edit.base, &survey)?;
                 }
-                let has_auth = !record.root_password_hash.is_empty() || staged.is_some_and(|staged| staged.has_auth);
-                let may_be_open = record.settings.as_ref().is_some_and(KeyspaceSettings::open);
-                // An undelete has been checked against its tombstone.
-                if !has_auth && !may_be_open && undeletes.is_none() && self.cluster.state.store.auth().enabled() {
-                    return invalid(
-                        "a keyspace needs a root password while the default keyspace has authentication on, unless it \
-                         is declared open with --open",
-                    );
-                }
-                record.id = edit.allocate()?;
-                if let Some(deleted_id) = undeletes {
-                    check_undeletable(edit.base, deleted_id)?;
-                    record.predecessors = edit.base.get_deleted(deleted_id).map(predecessors).unwrap_or_default();
-                    edit.set_successor(deleted_id, record.id);
-                }
-                if let Some(Staged { member_id, upload_id, .. }) = staged {
-                    // The placement was checked before the upload, which a member that is briefly down must not waste.
-                    let replica_id = edit.allocate()?;
-                    record.replicas.push(Replica { id: replica_id, member_id, ..Replica::default() });
-                    record.restore = Some(Restore { replica_id, upload_id });
-                } else {
-                    placement::check(&record, edit.base, &survey).map_err(KeyspaceError::Placement)?;
-                    for member_id in placement::founders(&record, edit.base, &survey, &Loads::of(edit.base, &survey)) {
-                        record.replicas.push(Replica { id: edit.allocate()?, member_id, ..Replica::default() });
-                    }
-                    record.founders.clone_from(&record.replicas);
-                }
-                tracing::info!(keyspace = record.name, keyspace_id = record.id, "creating a keyspace");
-                edit.put(&record);
-                Ok(())
+                self.add(edit, record, request, &survey)
             })
             .await
+    }
+
+    /// Deletes a keyspace and lists its successor in one log entry, so that no interruption can lose its settings.
+    pub async fn replace(&self, request: Replace, deletions: &Deletions) -> Edited {
+        let create = request.create.unwrap_or_default();
+        let SurveyedDelete { request, is_auth_enabled } = request.delete.unwrap_or_default();
+        let deletion = request.unwrap_or_default();
+        let survey = self.surveyor.survey_members().await?;
+        check_replaceable(&deletion.name, &survey)?;
+        self.catalog
+            .edit(|edit| {
+                let old = named(edit.base, &deletion.name)?;
+                // The member that has the upload was chosen for the earlier zones.
+                let staged_for = KeyspaceRecord { settings: create.settings.clone(), ..KeyspaceRecord::default() };
+                if settings::zones(old) != settings::zones(&staged_for) {
+                    return invalid(format!(
+                        "the zones of keyspace {:?} have changed meanwhile, so it stays",
+                        old.name
+                    ));
+                }
+                let new = KeyspaceRecord {
+                    name: old.name.clone(),
+                    settings: old.settings.clone(),
+                    ..KeyspaceRecord::default()
+                };
+                self.add(edit, new, create, &survey)?;
+                deletions.remove(edit, old, &deletion, Some(is_auth_enabled), true).map(drop)
+            })
+            .await
+    }
+
+    /// Gives `record`, which has only a name and settings, its ID and its first replicas, and lists it.
+    fn add(
+        &self,
+        edit: &mut CatalogEdit,
+        record: KeyspaceRecord,
+        Create { root_password_hash, staged, undeletes, .. }: Create,
+        survey: &Survey,
+    ) -> Result<(), KeyspaceError> {
+        let mut record = KeyspaceRecord { root_password_hash, ..record };
+        let has_auth = !record.root_password_hash.is_empty() || staged.is_some_and(|staged| staged.has_auth);
+        let may_be_open = record.settings.as_ref().is_some_and(KeyspaceSettings::open);
+        // An undelete has been checked against its tombstone.
+        if !has_auth && !may_be_open && undeletes.is_none() && self.cluster.state.store.auth().enabled() {
+            return invalid(
+                "a keyspace needs a root password while the default keyspace has authentication on, unless it \
+                 is declared open with --open",
+            );
+        }
+        record.id = edit.allocate()?;
+        if let Some(deleted_id) = undeletes {
+            check_undeletable(edit.base, deleted_id)?;
+            record.predecessors = edit.base.get_deleted(deleted_id).map(predecessors).unwrap_or_default();
+            edit.set_successor(deleted_id, record.id);
+        }
+        if let Some(Staged { member_id, upload_id, .. }) = staged {
+            // The placement was checked before the upload, which a member that is briefly down must not waste.
+            let replica_id = edit.allocate()?;
+            record.replicas.push(Replica { id: replica_id, member_id, ..Replica::default() });
+            record.restore = Some(Restore { replica_id, upload_id });
+        } else {
+            placement::check(&record, edit.base, survey).map_err(KeyspaceError::Placement)?;
+            for member_id in placement::founders(&record, edit.base, survey, &Loads::of(edit.base, survey)) {
+                record.replicas.push(Replica { id: edit.allocate()?, member_id, ..Replica::default() });
+            }
+            record.founders.clone_from(&record.replicas);
+        }
+        tracing::info!(keyspace = record.name, keyspace_id = record.id, "creating a keyspace");
+        edit.put(&record);
+        Ok(())
     }
 
     pub async fn update(&self, request: KeyspaceUpdateRequest) -> Edited {

@@ -234,6 +234,8 @@ impl HostLoop {
     async fn retire_unlisted(&mut self, host: &Host, catalog: &Catalog, existing: &BTreeSet<u32>) -> Result<(), Error> {
         let is_unlisted = |id: &u32| existing.contains(id) && (catalog.has_released(*id) || catalog.has_skipped(*id));
         self.next_retirement.retain(|id, _| is_unlisted(id));
+        let stuck = &host.storage.trash.stuck_replicas;
+        stuck.lock().retain(|id, _| is_unlisted(id));
         let is_due = |id: &u32| is_unlisted(id) && self.next_retirement.get(id).is_none_or(Restart::is_due);
         let mut due = Vec::new();
         if existing.iter().any(is_due) {
@@ -243,6 +245,7 @@ impl HostLoop {
         let heirs = join_all(due.iter().map(|replica| host.retirement.find_heirs(catalog, replica))).await;
         for (replica, heirs) in due.iter().zip(heirs) {
             let id = replica.id.get();
+            stuck.lock().remove(&id);
             let retired = match heirs {
                 Some(heirs) => host.retirement.retire(replica, &heirs).await,
                 None => Ok(false),
@@ -253,6 +256,7 @@ impl HostLoop {
                 Err(error @ (Error::Stopped | Error::Timeout)) => return Err(error),
                 Err(error) => {
                     tracing::warn!(keyspace = replica.keyspace, replica = id, %error, "keeping an old replica for now");
+                    stuck.lock().insert(id, error.to_string());
                     self.next_retirement.entry(id).or_default().postpone();
                 }
             }

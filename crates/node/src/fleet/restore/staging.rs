@@ -128,6 +128,7 @@ impl Spool {
             return invalid(format!("cannot restore into the {} engine; use redb or sled", config.engine.name()));
         }
         let quota_bytes = request.settings.as_ref().and_then(|it| it.quota_bytes).or(cluster.options.quota_bytes);
+        let quota_bytes = quota_bytes.filter(|_| !request.may_exceed_quota);
         let neighbour = cluster.state.store.clone();
         let limits = match request.undeletes {
             // A keyspace that had reached its quota must come back too.

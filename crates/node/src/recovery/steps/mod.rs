@@ -20,7 +20,7 @@ use futures::future::BoxFuture;
 use prost::Message;
 use quorate_core::ClusterId;
 use quorate_proto::fleet_v1::recovery_request::Step;
-use quorate_proto::fleet_v1::{MemberAddress, RecoveryRequest, RecoveryResponse};
+use quorate_proto::fleet_v1::{MemberAddress, RecoveryRequest, RecoveryResponse, StuckReplica};
 use std::sync::Arc;
 use std::time::Duration;
 use survivor::Participant;
@@ -77,6 +77,8 @@ impl Steps {
                 Step::ListTrash(_) => {
                     let stored = blocking(|| stored_replica_ids(&self.config, self.cluster.state.env.as_ref()))?;
                     response.stored_replica_ids = stored.into_iter().collect();
+                    let stuck = self.trash.stuck_replicas.lock().clone();
+                    response.stuck_replicas = stuck.into_iter().map(|(id, error)| StuckReplica { id, error }).collect();
                     response.trash = self.trash.entries();
                 }
                 Step::RestoreTrash(request) => Box::pin(self.trash_steps.upload_entry(request)).await?,

@@ -61,7 +61,7 @@ impl TrashSteps {
         while let Some(chunk) = reader.next().await? {
             relay.write(&chunk).await?;
         }
-        relay.finish(request.root_password_hash).await.map(drop)
+        relay.finish(request.root_password_hash, None).await.map(drop)
     }
 
     /// Lets the receiver of the offer with this ID read its records, or ends the current offer.
@@ -92,8 +92,8 @@ impl TrashSteps {
         let meta = SnapshotMeta::decode(&offer.meta).map_err(Error::from)?.with_times(&offer.revision_times);
         entry.reason = format!("{}; from {}, which has left", entry.reason, sender.name);
         let needed_bytes = entry.disk_bytes;
-        let partial = blocking(|| trash.begin(entry, needed_bytes, &self.fleet.cluster().state.store))?;
-        let store = blocking(|| partial.create_store())?;
+        let partial = blocking(|| trash.begin(entry))?;
+        let store = blocking(|| partial.create_store(needed_bytes))?;
         let mut installer = blocking(|| store.begin_install()).map_err(Error::from)?;
         loop {
             let records =

@@ -11,10 +11,10 @@ use crate::recovery::steps::Steps;
 use futures::future::join_all;
 use quorate_core::ClusterId;
 use quorate_proto::fleet_v1::recovery_request::Step;
-use quorate_proto::fleet_v1::{Empty, KeyspaceRecord, MemberAddress, Replica};
+use quorate_proto::fleet_v1::{Empty, KeyspaceRecord, MemberAddress, Replica, StuckReplica};
 use quorate_proto::quorate_v1::{DeletedKeyspace, TrashEntry};
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 const LIST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -26,6 +26,8 @@ pub(super) struct Listing {
     pub silent: Vec<String>,
     /// The replicas that have files outside the trash.
     stored_replicas: BTreeSet<u32>,
+    /// Explains, for those that have failed to move there, which member failed and why.
+    failures: BTreeMap<u32, String>,
 }
 
 impl Listing {
@@ -39,6 +41,10 @@ impl Listing {
                 Ok(list) => {
                     listing.entries.extend(list.trash.into_iter().map(|entry| (member.clone(), entry)));
                     listing.stored_replicas.extend(list.stored_replica_ids);
+                    for StuckReplica { id, error } in list.stuck_replicas {
+                        let failure = format!("; member {} cannot put its copy into the trash: {error}", member.name);
+                        listing.failures.insert(id, failure);
+                    }
                 }
                 // An earlier version has no trash.
                 Err(KeyspaceError::Node(Error::NotCapable)) => {}
@@ -63,9 +69,11 @@ impl Listing {
         if self.silent.is_empty() { String::new() } else { format!(" (no response from {})", self.silent.join(", ")) }
     }
 
-    /// Whether a member that responded has yet to move its replica of a deleted keyspace to the trash.
+    /// Whether a member that responded has yet to move its replica of a deleted keyspace to the trash, and has not
+    /// failed to.
     pub fn expects_copy(&self, record: &KeyspaceRecord) -> bool {
-        record.replicas.iter().any(|replica| self.stored_replicas.contains(&replica.id))
+        let is_on_its_way = |id| self.stored_replicas.contains(id) && !self.failures.contains_key(id);
+        record.replicas.iter().any(|replica| is_on_its_way(&replica.id))
     }
 
     /// Whether a member that responded may have yet to give back a copy that an abandoned undelete has taken.
@@ -95,8 +103,10 @@ impl Listing {
         keyspace.is_auth_enabled = tombstone.is_auth_enabled;
         keyspace.copies = copies.iter().map(|(_, entry)| TrashEntry::clone(entry)).collect();
         if !votes(record, has_copy).has_quorum() {
+            let failures = record.replicas.iter().filter_map(|replica| self.failures.get(&replica.id));
+            let failures: String = failures.map(String::as_str).collect();
             keyspace.obstacle = format!(
-                "found {} of its {} copies{}{}",
+                "found {} of its {} copies{}{}{failures}",
                 record.replicas.iter().filter(|replica| has_copy(replica)).count(),
                 record.replicas.len(),
                 self.silence(),

@@ -9,7 +9,7 @@ use quorate_cli::context::Context;
 use quorate_cli::error::{CliError, Exit, describe};
 use quorate_cli::output::progress::{Progress, Unit};
 use quorate_cli::signals::Signals;
-use quorate_client::{Client, Code, Error, KeyspaceOptions, KeyspaceSettings, RestoreOptions};
+use quorate_client::{Client, Code, Error, KeyspaceSettings, RestoreOptions};
 
 use super::source::{Selection, Source};
 use crate::commands::backup::PointArgs;
@@ -62,7 +62,6 @@ impl RestoreArgs {
         check_name_is_free(&client, &name).await?;
 
         let mut signals = Signals::new()?;
-        let mut final_quota = None;
         let upload = async {
             let selection = Selection {
                 target: point.target(),
@@ -72,11 +71,8 @@ impl RestoreArgs {
             };
             let mut source = Source::open(source, selection, &name, keyring.as_ref()).await?;
             if let Some(archived) = source.settings() {
-                // The quota also limits the upload, which is larger than the data in it.
-                let upload_quota = 2 * source.remaining_bytes();
-                final_quota =
-                    archived.quota_bytes.filter(|quota| settings.quota_bytes.is_none() && *quota < upload_quota);
-                settings.quota_bytes = final_quota.map(|_| upload_quota).or(settings.quota_bytes);
+                // A keyspace that had reached its quota must come back too.
+                options = options.may_exceed_quota(settings.quota_bytes.is_none() && archived.quota_bytes.is_some());
                 settings = with_archived_limits(settings, archived);
             }
             // Certificates for this name were not issued for another keyspace's data.
@@ -101,24 +97,11 @@ impl RestoreArgs {
             () = signals.next() => return Err(CliError::new(Exit::Interrupted, format!("interrupted. {advice}"))),
         };
         match restored {
-            Ok(mut response) => {
+            Ok(response) => {
                 if response.has_backup_auth && password.is_some() {
                     eprintln!("warning: --root-password-file was not used, because the backup has its own root");
                 }
-                let Some(bytes) = final_quota else { return output.restored(&response) };
-                let updated = client.keyspace_update(&name, KeyspaceOptions::new().quota_bytes(bytes)).await;
-                if let Ok(keyspace) = &updated {
-                    response.keyspace = Some(keyspace.clone());
-                }
-                // Also after a failure, because a generated password is shown only once.
-                output.restored(&response)?;
-                updated.map(drop).map_err(|error| {
-                    CliError::failed(format!(
-                        "the keyspace is restored, but lacks its quota: {}. Run `quorate keyspace update {name} --quota \
-                         {bytes}`",
-                        describe(&error)
-                    ))
-                })
+                output.restored(&response)
             }
             Err(error @ Error::UnknownOutcome { .. }) => {
                 Err(CliError::failed(format!("{}. {advice}", describe(&error))))

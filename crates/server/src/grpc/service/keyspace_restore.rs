@@ -55,6 +55,7 @@ impl Restore {
         restore.settings = ctx.checked(start.settings)?;
         restore.revision_bump = start.revision_bump;
         restore.skip_hash_check = start.skip_hash_check;
+        restore.may_exceed_quota = start.may_exceed_quota;
         let (hash, generated_password) = ctx.root_password(start.root_password, &restore.settings).await?;
         restore.root_password = hash;
         let upload = if start.is_migration {

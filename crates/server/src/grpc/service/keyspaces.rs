@@ -34,7 +34,7 @@ pub async fn keyspace_update(
     let settings = request.settings.unwrap_or_default();
     let mut only_quota = pb::KeyspaceSettings::default();
     only_quota.quota_bytes = settings.quota_bytes;
-    // A restore sets the quota last, and its caller need not know the passwords in the backup.
+    // A script may set the quota after a restore, without knowing the passwords in the backup.
     let manager = if settings == only_quota && ctx.node.keyspace_name() == DEFAULT_KEYSPACE {
         ctx.node.clone()
     } else {
@@ -59,6 +59,9 @@ pub async fn keyspace_delete(
 }
 
 pub async fn keyspace_list(ctx: &RequestContext, request: pb::KeyspaceListRequest) -> Rpc<pb::KeyspaceListResponse> {
+    if !request.new_names.is_empty() {
+        ctx.node.check_new_keyspace_names(&request.new_names).await.map_err(keyspace_status)?;
+    }
     let keyspaces = match request.name.as_str() {
         "" => ctx.node.keyspaces().await,
         name => ctx.node.keyspace_status(name).await.map(|status| vec![status]),
