@@ -51,7 +51,9 @@ fn a_user_is_recreated_only_if_the_next_run_would_know_its_roles() {
     site.ok("user add root --no-password");
     site.ok("role add extra");
     site.ok("user grant-role root extra");
-    let file = |roles: &str| format!("auth: true\nusers: [{{name: root, password-file: root.password{roles}}}]");
+    let file = |roles: &str| {
+        format!("auth: true\nroles: [{{name: extra}}]\nusers: [{{name: root, password-file: root.password{roles}}}]")
+    };
     assert!(site.refused(&file(""), "", 1).contains("would lose its role extra"));
     site.apply(&file(", roles: [extra]"), "");
     assert!(site.ok("--user root:root-secret user get root").contains("extra"));
