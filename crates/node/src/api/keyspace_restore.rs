@@ -140,8 +140,8 @@ impl Node {
         self.check_manager().await?;
         self.default.check_not_lost().await?;
         let KeyspaceRestore { mut settings, root_password, revision_bump, skip_hash_check, may_exceed_quota } = restore;
-        // A snapshot does not tell whose data it has.
-        settings.reuse_name.get_or_insert(false);
+        // A restore usually brings the deleted keyspace back, whereas a migration brings in another database.
+        settings.reuse_name.get_or_insert(!is_migration);
         let revision_bump = if revision_bump == BUMP_BY_CLOCK {
             bump_to(revision_at(Duration::from_millis(self.running().env.wall_clock_ms())))
         } else {
