@@ -1336,6 +1336,9 @@ pub struct RevisionChanges {
     /// Whether the revision has deletions, and both of those keys had a lease before it.
     #[prost(bool, tag = "8")]
     pub was_leased: bool,
+    /// If the revision has deletions, the later of the create revisions that those keys had before it. 0 if neither existed.
+    #[prost(int64, tag = "160")]
+    pub create_revision: i64,
 }
 /// Requests a read at a point in the backup. Without a read, it only replays the backup and finds the revision.
 #[non_exhaustive]

@@ -69,6 +69,19 @@ async fn the_hint_passes_over_released_locks() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_hint_passes_over_a_work_queue() {
+    let Some((_cluster, cli, db)) = start(ClusterSpec::new(1)).await else { return };
+    fill(&db, 1, b"v").await;
+    cli.run("del k/ --prefix");
+    for job in 0..14 {
+        db.put(format!("q/{job}"), "v").await.unwrap();
+        db.delete(format!("q/{job}")).await.unwrap();
+    }
+    let notes = cli.notes("history  --prefix --deletions");
+    assert!(notes.contains("quorate revert k/ --only-missing --to-revision 2"), "{notes}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn more_revisions_than_a_page_holds_are_all_listed() {
     let Some((_cluster, cli, db)) = start(ClusterSpec::new(1)).await else { return };
     let puts = (0..1100).map(|number| db.put(format!("k/{}", number % 7), "v").into_future());

@@ -56,10 +56,11 @@ pub(crate) fn changes(
         // Copied, because a record's key shares its memory with the value.
         change.first_key = first.key.to_vec().into();
         change.last_key = last.key.to_vec().into();
-        let had_lease = |key: &[u8]| {
-            view.key(key, Revision::new(revision.get() - 1)).is_some_and(|meta| meta.lease != LeaseId::NONE)
-        };
-        change.was_leased = tally.deletions > 0 && had_lease(&first.key) && had_lease(&last.key);
+        if tally.deletions > 0 {
+            let before = [&first.key, &last.key].map(|key| view.key(key, Revision::new(revision.get() - 1)));
+            change.was_leased = before.iter().all(|meta| meta.is_some_and(|meta| meta.lease != LeaseId::NONE));
+            change.create_revision = before.iter().flatten().map(|meta| meta.create_revision.get()).max().unwrap_or(0);
+        }
         change.kv = first.into_key_value().filter(|_| !request.is_prefix).map(convert);
         bytes += change.first_key.len() + change.last_key.len() + change.kv.as_ref().map_or(0, |kv| kv.value.len());
         response.changes.push(change);
