@@ -138,10 +138,10 @@ pub enum ClientCommand {
     #[command(alias = "i")]
     Import(ImportArgs),
 
-    /// Discard the history before a revision
+    /// Discard the history before a revision or a time
     #[command(
-        override_usage = "quorate compaction [OPTIONS] <REVISION>",
-        after_help = "Example:\n  quorate compaction 1000"
+        override_usage = "quorate compaction [OPTIONS] <REVISION|TIME>",
+        after_help = "Examples:\n  quorate compaction 1000\n  quorate compaction '1h ago'"
     )]
     Compaction(CompactionArgs),
 

@@ -26,7 +26,11 @@ impl Default for Moment {
 /// A time that is not in the future.
 pub fn past_time(text: &str) -> Result<SystemTime, &'static str> {
     let time = time_input::time(text)?;
-    if time > SystemTime::now() + CLOCK_SKEW { Err("that time is in the future; check its zone") } else { Ok(time) }
+    if time > SystemTime::now() + CLOCK_SKEW {
+        Err("that time is in the future; check its day and its zone")
+    } else {
+        Ok(time)
+    }
 }
 
 impl FromStr for Moment {
@@ -35,7 +39,7 @@ impl FromStr for Moment {
     fn from_str(text: &str) -> Result<Self, String> {
         match go_compat::parse_flag_integer(text) {
             Ok(revision) => Ok(Self::Revision(revision)),
-            Err(_) if text.trim_start_matches('-').contains([' ', ':', '@', '-']) => Ok(Self::Time(past_time(text)?)),
+            Err(_) if time_input::resembles_time(text) => Ok(Self::Time(past_time(text)?)),
             Err(error) => Err(format!("expected a revision, or a time such as \"5m ago\" ({error})")),
         }
     }

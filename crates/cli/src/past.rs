@@ -2,6 +2,8 @@
 //!
 //! A time asks for the backup, and so does `--from-backup`. A revision alone fails once it is compacted, as in etcd.
 
+use std::time::SystemTime;
+
 use clap::Args;
 use quorate_client::{BrowseOptions, Client, Error};
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse};
@@ -103,6 +105,16 @@ pub async fn known_revision(client: &Client, moment: Moment) -> Result<Option<i6
         Moment::Revision(revision) => Ok(Some(revision)),
         Moment::Time(time) => client.db().revision_at(time).await.map_err(failure),
     }
+}
+
+/// The revision at `time`, for a command to which the backup is of no use.
+pub async fn recorded_revision(client: &Client, time: SystemTime) -> Result<i64, CliError> {
+    known_revision(client, Moment::Time(time)).await?.ok_or_else(|| {
+        CliError::failed(format!(
+            "the keyspace has no record of its revision at {}; give a later time, or a revision",
+            humantime::format_rfc3339_millis(time)
+        ))
+    })
 }
 
 /// Where the history begins, and whether there is a backup.

@@ -1,22 +1,39 @@
 //! Times, TTLs and numbers of days as people type them, and as `date`, systemd, Git and logs print them.
 //!
-//! Durations have one syntax, that of [`literal::parse_duration`]. A time is rewritten to RFC 3339 and then parsed as
-//! such. It must have a zone, because the machine that restores a backup may not share the zone of the one that logged
-//! the time. Abbreviations other than UTC and GMT are rejected, because many of them name several zones.
+//! Durations have one syntax, that of [`literal::parse_duration`]. A time with a date must have a zone, because it often
+//! comes from the log of another machine. Abbreviations other than UTC and GMT are rejected, because many of them name
+//! several zones. Only `today`, `yesterday` and a time of day may be local, and not for a restore.
 
 use std::fmt::Display;
 use std::str::FromStr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use chrono::format::{Parsed, StrftimeItems};
+use chrono::{DateTime, Datelike as _, Days, Local, TimeZone, Utc};
 use humantime::format_rfc3339_millis;
 use quorate_interop::literal;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 const DAY_SECONDS: u64 = 86_400;
 
-const MONTHS: [&str; 12] = ["JAN", "FEB", "MAR", "APR", "MAY", "JUN", "JUL", "AUG", "SEP", "OCT", "NOV", "DEC"];
-const WEEKDAYS: [&str; 7] = ["MON", "TUE", "WED", "THU", "FRI", "SAT", "SUN"];
+/// In `strftime`'s syntax, where `CLOCK` is any of [`CLOCKS`].
+const DATE_FORMATS: [&str; 8] = [
+    "%Y-%m-%dTCLOCK %#z",
+    "%Y-%m-%d CLOCK %#z",
+    "%Y/%m/%d CLOCK %#z",
+    // systemd
+    "%a %Y-%m-%d CLOCK %#z",
+    // `date`, in the POSIX and the British locale
+    "%a %b %d CLOCK %#z %Y",
+    "%a %d %b CLOCK %#z %Y",
+    // `date` in the American locale, `date -R` and HTTP
+    "%a %d %b %Y CLOCK %#z",
+    // Git
+    "%a %b %d CLOCK %Y %#z",
+];
+const DAY_FORMATS: [&str; 2] = ["CLOCK", "CLOCK %#z"];
+const CLOCKS: [&str; 4] = ["%H:%M:%S%.f", "%H:%M", "%I:%M:%S%.f %p", "%I:%M %p"];
+/// With how many days ago each is.
+const DAY_NAMES: [(&str, u64); 2] = [("TODAY", 0), ("YESTERDAY", 1)];
 
 /// A number of seconds, or a positive duration. As in etcdctl, a number may be zero or negative.
 pub fn seconds(text: &str) -> Result<i64, &'static str> {
@@ -36,8 +53,12 @@ pub(crate) fn days<T: FromStr<Err: Display>>(text: &str) -> Result<T, String> {
     number.parse().map_err(|error: T::Err| error.to_string())
 }
 
-/// A point to restore. Prints what a relative time stands for, because it differs at each run.
+/// A point to restore. It needs a zone, because the members that restore it may each have another. Prints what a
+/// relative time stands for, because it differs at each run.
 pub fn point(text: &str) -> Result<SystemTime, &'static str> {
+    if is_local(text) {
+        return Err("a restore needs a time with a zone, such as \"09:00 UTC\" or \"yesterday 17:30 +0100\"");
+    }
     let point = time(text)?;
     if absolute(text).is_none() {
         eprintln!(
@@ -49,24 +70,43 @@ pub fn point(text: &str) -> Result<SystemTime, &'static str> {
     Ok(point)
 }
 
-/// A time with a zone, or one such as `5m ago`.
+/// A time with a zone, or one such as `5m ago`, `today` or `09:00`. Prints what a local time stands for.
 pub fn time(text: &str) -> Result<SystemTime, &'static str> {
-    relative(text, SystemTime::now()).or_else(|| absolute(text)).ok_or_else(|| {
-        if has_zone_abbreviation(text) {
+    let Some(time) = parse(text) else {
+        return Err(if is_local(text) {
+            "the local clock skipped or repeated that time; add its offset, such as +0100"
+        } else if has_zone_abbreviation(text) {
             "a zone's abbreviation is ambiguous, because many name several zones; replace it with its offset, such as \
              +0100, which `date +%z` prints"
         } else {
             "expected a time with a zone, such as 2026-03-01T14:30:00Z, \"2026-03-01 15:30 +0100\" or \
-             \"2026-03-01 14:30:00 UTC\"; or \"5m ago\"; or @ and seconds since 1970"
-        }
-    })
+             \"2026-03-01 14:30:00 UTC\"; or \"5m ago\", today, 09:00 or \"yesterday 17:30\"; or @ and seconds since 1970"
+        });
+    };
+    if is_local(text) {
+        eprintln!("{} in this machine's time zone is {}", text.trim(), humantime::format_rfc3339_seconds(time));
+    }
+    Ok(time)
+}
+
+/// Whether text that is not a number was meant as a time, even if it is not a valid one.
+pub(crate) fn resembles_time(text: &str) -> bool {
+    text.trim_start_matches('-').contains([' ', ':', '@', '-'])
+        || literal::parse_duration(text).is_some()
+        || is_local(text)
+}
+
+fn parse(text: &str) -> Option<SystemTime> {
+    relative(text, SystemTime::now()).or_else(|| absolute(text)).or_else(|| recent(text, Local::now()))
 }
 
 /// Whether the text would be a time with `UTC` in place of a word such as `CET`.
 fn has_zone_abbreviation(text: &str) -> bool {
-    let is_abbreviation =
-        |word: &&str| (3..=5).contains(&word.len()) && word.bytes().all(|byte| byte.is_ascii_alphabetic());
-    text.split(' ').filter(is_abbreviation).any(|word| absolute(&text.replace(word, "UTC")).is_some())
+    text.split(' ').filter(|word| is_abbreviation(word)).any(|word| parse(&text.replace(word, "UTC")).is_some())
+}
+
+fn is_abbreviation(word: &str) -> bool {
+    (3..=5).contains(&word.len()) && word.bytes().all(|byte| byte.is_ascii_alphabetic())
 }
 
 fn relative(text: &str, now: SystemTime) -> Option<SystemTime> {
@@ -77,61 +117,67 @@ fn relative(text: &str, now: SystemTime) -> Option<SystemTime> {
 }
 
 fn absolute(text: &str) -> Option<SystemTime> {
-    let text = text.trim().to_ascii_uppercase();
-    if let Some(number) = text.strip_prefix('@') {
+    if let Some(number) = text.trim().strip_prefix('@') {
         let is_number = number.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
         // A time in milliseconds exceeds the longest duration, so it is rejected.
         let since_epoch = literal::parse_duration(&format!("{number}s")).filter(|_| is_number)?;
         return Some(UNIX_EPOCH + since_epoch);
     }
-    let weekday = WEEKDAYS.iter().find(|weekday| text.starts_with(&format!("{weekday} ")));
-    let text = with_numeric_date(&text).unwrap_or_else(|| text[weekday.map_or(0, |name| name.len() + 1)..].to_owned());
-    let (date, rest) = text.split_at_checked("2026-03-01".len())?;
-    let rest = rest.strip_prefix(['T', ' '])?.trim_start();
-    let (clock, zone) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit() && !":.,".contains(c))?);
-    let (hour, after_hour) = clock.split_once(':')?;
-    let seconds = if after_hour.contains(':') { "" } else { ":00" };
-    let (hour, zone) = match (hour.parse::<u8>().ok()?, zone.trim_start().split_once(' ')) {
-        (hour @ 1..=12, Some(("AM", zone))) => (hour % 12, zone),
-        (hour @ 1..=12, Some(("PM", zone))) => (hour % 12 + 12, zone),
-        (hour, _) => (hour, zone),
-    };
-    let date = date.replace('/', "-");
-    let after_hour = after_hour.replace(',', ".");
-    let text = format!("{date}T{hour:02}:{after_hour}{seconds}{}", offset(zone)?);
-    let time = OffsetDateTime::parse(text.trim(), &Rfc3339).ok()?;
-    (1970..9999).contains(&time.year()).then(|| time.into())
+    let time = fields(&normalize(text), &DATE_FORMATS)?.to_datetime().ok()?;
+    (1970..9999).contains(&time.with_timezone(&Utc).year()).then(|| time.into())
 }
 
-/// Rewrites a time that names its month, such as `SUN MAR 1 14:30:00 UTC 2026`, to start with `2026-03-01`.
-fn with_numeric_date(text: &str) -> Option<String> {
-    let mut words: Vec<&str> = text.split([' ', ',']).filter(|word| !word.is_empty()).collect();
-    words.retain(|word| !WEEKDAYS.contains(word));
-    let mut take = |is_match: &dyn Fn(&str) -> bool| {
-        let index = words.iter().position(|word| is_match(word))?;
-        Some(words.remove(index))
-    };
-    let is_number = |word: &str| word.bytes().all(|byte| byte.is_ascii_digit());
-    let month = take(&|word| MONTHS.contains(&word))?;
-    let year = take(&|word| word.len() == 4 && is_number(word))?;
-    let day = take(&|word| word.len() <= 2 && is_number(word))?;
-    let month = MONTHS.iter().position(|name| *name == month)? + 1;
-    Some(format!("{year}-{month:02}-{day:0>2} {}", words.join(" ")))
+/// A time of today or yesterday. Unless it has a zone, it is in that of `now`.
+fn recent(text: &str, now: DateTime<impl TimeZone>) -> Option<SystemTime> {
+    fn on_day(now: DateTime<impl TimeZone>, ago: Days, clock: &Parsed) -> Option<SystemTime> {
+        let time = now.date_naive().checked_sub_days(ago)?.and_time(clock.to_naive_time().ok()?);
+        time.and_local_timezone(now.timezone()).single().map(SystemTime::from)
+    }
+    let (ago, clock) = day_and_clock(text)?;
+    match clock.offset() {
+        Some(_) => on_day(now.with_timezone(&clock.to_fixed_offset().ok()?), ago, &clock),
+        None => on_day(now, ago, &clock),
+    }
 }
 
-/// Rewrites a zone to `Z` or `+01:00`.
-fn offset(zone: &str) -> Option<String> {
-    let offset = match zone.split_whitespace().collect::<Vec<_>>()[..] {
-        ["Z" | "UTC" | "GMT"] => return Some("Z".to_owned()),
-        [offset] => offset,
-        [_, "AM" | "PM"] => return None,
-        // Go prints the zone's name after its offset, or the offset again if it has none.
-        [offset, name] if name.bytes().all(|byte| byte.is_ascii_uppercase()) || offset.starts_with(name) => offset,
-        _ => return None,
+fn is_local(text: &str) -> bool {
+    day_and_clock(text).is_some_and(|(_, clock)| clock.offset().is_none())
+}
+
+/// A day's name alone stands for its beginning.
+fn day_and_clock(text: &str) -> Option<(Days, Parsed)> {
+    let text = normalize(text);
+    let (ago, clock) = match DAY_NAMES.iter().find_map(|(name, ago)| Some((*ago, text.strip_prefix(name)?))) {
+        Some((ago, zone)) if !zone.trim_start().starts_with(|c: char| c.is_ascii_digit()) => {
+            (ago, format!("0:00{zone}"))
+        }
+        Some((ago, clock)) => (ago, clock.to_owned()),
+        None => (0, text),
     };
-    let (hours, minutes) = offset.split_at_checked("+01".len())?;
-    let minutes = if minutes.is_empty() { "00" } else { minutes.strip_prefix(':').unwrap_or(minutes) };
-    hours.starts_with(['+', '-']).then(|| format!("{hours}:{minutes}"))
+    Some((Days::new(ago), fields(&clock, &DAY_FORMATS)?))
+}
+
+/// Reads the text in the first format that fits all of it.
+fn fields(text: &str, formats: &[&str]) -> Option<Parsed> {
+    formats.iter().flat_map(|format| CLOCKS.map(|clock| format.replace("CLOCK", clock))).find_map(|format| {
+        let mut fields = Parsed::new();
+        chrono::format::parse(&mut fields, text, StrftimeItems::new(&format)).ok().map(|()| fields)
+    })
+}
+
+/// Removes the differences that a format cannot express.
+fn normalize(text: &str) -> String {
+    let text = text.to_ascii_uppercase().replace(", ", " ").replace(',', ".");
+    let is_offset = |word: &str| word.starts_with(['+', '-']);
+    let mut words: Vec<_> = text.split_whitespace().collect();
+    // Go prints the zone's name after its offset, or the offset again if it has none.
+    if matches!(words[..], [.., offset, name] if is_offset(offset) && (is_abbreviation(name) || offset.starts_with(name)))
+    {
+        words.pop();
+    }
+    // In `+10 2026`, chrono would take the century for the offset's minutes.
+    let words = words.iter().map(|word| [word, if is_offset(word) && word.len() == 3 { "00" } else { "" }].concat());
+    words.collect::<Vec<_>>().join(" ").replace("UTC", "Z").replace("GMT", "Z")
 }
 
 #[cfg(test)]
@@ -157,12 +203,33 @@ mod tests {
             "Sun, 01 Mar 2026 14:30:00 GMT",
             "Sun 2026-03-01 14:30:00 UTC",
             "Sun 2026-03-01 17:30:00 +03",
+            "2026-03-01 15:30:00 +0100 +01",
+            "Sun  1 Mar 14:30:00 GMT 2026",
+            "Sun 01 Mar 2026 02:30:00 PM UTC",
             "@1772375400",
         ] {
             assert_eq!(absolute(text), Some(expected), "{text}");
         }
         let now = UNIX_EPOCH + Duration::from_secs(1_772_375_700) + Duration::from_micros(7);
         assert_eq!(["5m ago", "5 minutes ago"].map(|text| relative(text, now)), [Some(expected); 2]);
+    }
+
+    #[test]
+    fn a_day_or_a_time_of_day_is_local_unless_it_has_a_zone() {
+        let now = DateTime::parse_from_rfc3339("2026-03-01T09:30:00+10:00").unwrap();
+        for (text, expected) in [
+            ("today", "2026-03-01T00:00:00+10:00"),
+            ("Yesterday", "2026-02-28T00:00:00+10:00"),
+            ("09:00", "2026-03-01T09:00:00+10:00"),
+            ("today 9:00:05", "2026-03-01T09:00:05+10:00"),
+            ("yesterday 5:30 pm", "2026-02-28T17:30:00+10:00"),
+            ("09:00 UTC", "2026-02-28T09:00:00Z"),
+            ("today UTC", "2026-02-28T00:00:00Z"),
+            ("yesterday 17:30 +0100", "2026-02-28T17:30:00+01:00"),
+        ] {
+            assert_eq!(recent(text, now), absolute(expected), "{text}");
+            assert!(resembles_time(text) && time(text).is_ok(), "{text}");
+        }
     }
 
     #[test]
@@ -176,6 +243,13 @@ mod tests {
             "2026-03-01 02:30:00 +0100 PM",
             "2026-03-01 14:30 PM UTC",
             "2026-02-30 14:30 UTC",
+            "2026-03-01 14:30 +1",
+            "26-03-01 14:30 UTC",
+            "Mon 2026-03-01 14:30:00 UTC",
+            "25:00 UTC",
+            "today 9",
+            "09:00",
+            "today",
             "01/03/2026 14:30 UTC",
             "2026-03-0é 14:30 UTC",
             "@1772375400000",
@@ -192,6 +266,7 @@ mod tests {
             ("Sun 2026-03-01 15:30:00 CEST", true),
             ("Sun Mar  1 15:30:00 2026", false),
             ("Sun 2026-03-01 15:30:00", false),
+            ("09:00 CET", true),
         ] {
             assert_eq!(time(text).unwrap_err().contains("ambiguous"), is_ambiguous, "{text}");
         }

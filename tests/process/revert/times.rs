@@ -4,6 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use futures::TryStreamExt as _;
 use quorate_client::store::Db;
+use quorate_testkit::Process;
 use quorate_testkit::wait::eventually;
 use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::engines::Engines;
@@ -42,6 +43,31 @@ async fn reads_take_a_time_in_place_of_a_revision() {
     cli.fails("get a --rev 2001-01-01", "expected a time with a zone");
     cli.run("compaction 3");
     cli.fails(&format!("get a --rev {time}"), "required revision has been compacted");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn watch_and_compaction_take_a_time() {
+    let Some((_cluster, cli, _)) = start(ClusterSpec::new(1)).await else { return };
+    cli.run("put a before");
+    let time = now_text();
+    cli.run("put a after");
+
+    let logs = scratch_dir().unwrap();
+    let mut command = cli.quorate.command();
+    command.args(["--command-timeout=60s", "--dial-timeout=60s", "--endpoints", &cli.endpoint]);
+    command.args(["watch", "a", "--rev", &time]);
+    let watch = Process::start(command, logs.path().join("watch")).unwrap();
+    eventually("the event", async || watch.log().contains("after")).await;
+    assert!(!watch.log().contains("before"), "{}", watch.log());
+
+    for command in ["watch a --rev", "compaction"] {
+        cli.fails(&format!("{command} yesterday"), "no record of its revision");
+        cli.fails(&format!("{command} 1h"), "expected a time");
+        cli.fails(&format!("{command} 2999-01-01T00:00Z"), "in the future");
+        cli.fails(&format!("{command} x"), r#"strconv.ParseInt: parsing "x": invalid syntax"#);
+    }
+    assert_eq!(cli.run(&format!("compaction {time}")), "compacted revision 2\n");
+    assert_eq!(cli.run(&format!("get a --rev {time}")), "a\nbefore\n");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -24,8 +24,10 @@ use crate::error::{CliError, Exit};
 use crate::go_compat::{self, quote};
 use crate::input::tokenizer;
 use crate::input::{Input, excerpt, trim};
+use crate::moment::Moment;
 use crate::options::{bytes, with_go_flag_syntax};
 use crate::output::{Reply, event_type_name, print_line};
+use crate::past;
 
 /// Consecutive auth rejections to retry before giving up. A member that has just started may reject even a fresh token.
 const AUTH_RETRIES_MAX: u32 = 12;
@@ -55,9 +57,9 @@ pub struct WatchArgs {
     #[arg(long)]
     prefix: bool,
 
-    /// Revision to start watching from
-    #[arg(long, default_value_t = 0, hide_default_value = true, value_name = "REVISION")]
-    rev: i64,
+    /// Revision or time to start watching from
+    #[arg(long, default_value = "0", hide_default_value = true, value_name = "REVISION|TIME")]
+    rev: Moment,
 
     /// Also print the previous key-value pair
     #[arg(long)]
@@ -114,6 +116,7 @@ impl WatchArgs {
         }
     }
 
+    /// Has no start revision, because finding that of a time needs a connection.
     fn request(&self, environment: &EnvironmentRange) -> Result<WatchCreateRequest, CliError> {
         let key = self.key.as_ref().or(environment.key.as_ref()).ok_or_else(|| CliError::usage(BAD_NUMBER))?;
         let range_end = self.range_end.as_ref().or(environment.range_end.as_ref());
@@ -128,7 +131,6 @@ impl WatchArgs {
         Ok(WatchCreateRequest {
             key,
             range_end,
-            start_revision: self.rev,
             prev_kv: self.prev_kv,
             progress_notify: self.progress_notify,
             ..Default::default()
@@ -143,12 +145,21 @@ impl WatchArgs {
         }
         let ends_with_separator = std::env::args_os().next_back().is_some_and(|last| last == "--");
         self.check(&environment, ends_with_separator)?;
-        let request = self.request(&environment)?;
+        let mut request = self.request(&environment)?;
         let client = context.client().await?;
+        request.start_revision = start_revision(&client, self.rev).await?;
         // Progress requests are only sent in interactive mode.
         let (_sender, progress_requests) = mpsc::channel(1);
         Watcher::new(context, client, request, self.command, progress_requests).run().await?;
         Err(CliError::new(Exit::Interrupted, "watch is canceled by the server"))
+    }
+}
+
+/// A watch from a time begins with the first write after it.
+async fn start_revision(client: &Client, start: Moment) -> Result<i64, CliError> {
+    match start {
+        Moment::Revision(revision) => Ok(revision),
+        Moment::Time(time) => Ok(past::recorded_revision(client, time).await? + 1),
     }
 }
 
@@ -182,7 +193,8 @@ async fn run_interactive(environment: &EnvironmentRange, context: &Context) -> R
             Line::Watch { .. } if watchers.len() >= WATCHES_MAX => {
                 return Err(unreadable(format!("more than {WATCHES_MAX} watches")));
             }
-            Line::Watch { request, command } => {
+            Line::Watch { mut request, start, command } => {
+                request.start_revision = start_revision(&client, start).await?;
                 let (sender, progress_requests) = mpsc::channel(1);
                 progress_senders.push(sender);
                 watchers.spawn(Watcher::new(context, client.clone(), *request, command, progress_requests).run());
@@ -209,6 +221,7 @@ fn stdin_lines() -> mpsc::Receiver<io::Result<Vec<u8>>> {
 enum Line {
     Watch {
         request: Box<WatchCreateRequest>,
+        start: Moment,
         command: Vec<OsString>,
     },
     Progress,
@@ -236,7 +249,7 @@ fn parse_line(line: &[u8], environment: &EnvironmentRange) -> Result<Line, CliEr
     let args = args.map_err(|error| CliError::usage(error.to_string().trim_end()))?;
     args.check(environment, words.last().is_some_and(|last| last == "--"))?;
     Ok(match args.request(environment) {
-        Ok(request) => Line::Watch { request: Box::new(request), command: args.command },
+        Ok(request) => Line::Watch { request: Box::new(request), start: args.rev, command: args.command },
         Err(failure) => Line::Invalid(format!("Invalid command {line} ({})", failure.message.unwrap_or_default())),
     })
 }
@@ -456,8 +469,9 @@ mod tests {
 
     fn check(environment: &EnvironmentRange, lines: &[&str], expected: Expect) {
         let outcome = |line: &&str| match parse_line(line.as_bytes(), environment) {
-            Ok(Line::Watch { request: r, command }) => {
-                let WatchCreateRequest { key, range_end, start_revision, prev_kv, progress_notify, .. } = *r;
+            Ok(Line::Watch { request: r, start, command }) => {
+                let WatchCreateRequest { key, range_end, prev_kv, progress_notify, .. } = *r;
+                let start_revision = start.revision().unwrap();
                 let command = if command.is_empty() { String::new() } else { format!(" -- {command:?}") };
                 format!(
                     "{line}\n    {key:?}..{range_end:?} rev={start_revision} prev_kv={prev_kv} \
