@@ -42,6 +42,8 @@ pub enum Unit {
     Revisions,
     /// Write requests.
     Writes,
+    /// Seconds of a wait.
+    Seconds,
 }
 
 impl Unit {
@@ -52,6 +54,7 @@ impl Unit {
             Unit::Keys => "keys",
             Unit::Revisions => "revisions",
             Unit::Writes => "writes",
+            Unit::Seconds => "seconds",
         }
     }
 }

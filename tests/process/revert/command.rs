@@ -224,7 +224,8 @@ async fn an_included_key_keeps_its_lease_and_is_skipped_if_that_has_ended() {
     }
     cli.run("del k/ --prefix");
     db.lease_revoke(leases[1]).await.unwrap();
-    assert!(cli.run("revert k/ --to-revision 4 --dry-run").contains("skip   k/ended\nSkipping 1 key whose lease"));
+    let preview = cli.partly_fails("revert k/ --to-revision 4 --dry-run", "would be incomplete");
+    assert!(preview.contains("skip   k/ended\nSkipping 1 key whose lease"));
     let plan = Revert::prefixes(["k/"], Point::Revision(4)).include_leased().preview(&db).await.unwrap();
     db.lease_revoke(leases[2]).await.unwrap();
     let counts = plan.apply().await.unwrap().counts;
@@ -260,8 +261,14 @@ async fn a_revert_that_would_exceed_the_quota_writes_nothing() {
     cluster.restart_with(0, &["--quota-backend-bytes=22500000"]);
     cluster.wait_serving().await;
     let revert = format!("revert k/ --to-revision {revision}");
-    assert!(cli.run(&format!("{revert} --dry-run")).contains("This is not atomic"));
-    assert!(cli.json(&format!("{revert} --dry-run"))["obstacle"].as_str().unwrap().contains("raise its quota"));
+    assert!(cli.partly_fails(&format!("{revert} --dry-run"), "would fail").contains("This is not atomic"));
+    let plan = cli.partly_fails(&format!("{revert} --dry-run -w json"), "raise its quota");
+    assert!(
+        serde_json::from_str::<serde_json::Value>(&plan).unwrap()["obstacle"]
+            .as_str()
+            .unwrap()
+            .contains("raise its quota")
+    );
     cli.fails(&format!("{revert} --yes"), "raise its quota");
     assert_eq!([cli.run("ls k/"), cli.run("alarm list")], ["", ""]);
 

@@ -1,5 +1,7 @@
 //! A Kubernetes namespace of stored objects. `kube_revert` has the real controllers.
 
+use std::time::Duration;
+
 use quorate_admin::revert::{Error, Point, Revert};
 use quorate_client::store::Db;
 use quorate_testkit::wait::eventually;
@@ -10,6 +12,7 @@ use serde_json::{Value, json};
 
 use super::start;
 
+const MANAGER: &str = "leases/kube-system/kube-controller-manager";
 const PORTS: &str = "ranges/servicenodeports";
 
 /// The object's UID is its name.
@@ -64,40 +67,66 @@ async fn a_withheld_object_fails_the_revert_but_an_event_or_an_excluded_object_d
     cli.run("del /registry/ --prefix");
     put(&db, "services/specs/other/rival", service).await;
     let revert = "revert --kubernetes-namespace shop --to-revision 4 --yes";
+    cli.partly_fails(&format!("{revert} --dry-run"), "would leave out 1 key that would do harm");
     cli.partly_fails(revert, "left out 1 key that would do harm");
     assert!(get(&db, "namespaces/shop").await.is_some());
     cli.run(&format!("{revert} --exclude /registry/services/specs/shop/web"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_interrupted_revert_is_finished_without_pauses_once_the_controllers_have_stopped() {
-    // A pause of a second precedes each link, so the revert outlasts any wait.
-    const LINKS: usize = 200;
+async fn a_controller_manager_whose_clock_is_behind_is_seen_to_run() {
     let Some((_cluster, cli, db)) = start(ClusterSpec::new(1)).await else { return };
     put(&db, "namespaces/shop", json!({})).await;
-    for link in 0..LINKS {
-        let reference = |name: String| json!({ "apiVersion": "v1", "kind": "Secret", "name": name, "uid": name });
-        let owners = Vec::from_iter(link.checked_sub(1).map(|owner| reference(owner.to_string())));
-        put(&db, &format!("secrets/shop/{link}"), json!({ "metadata": { "ownerReferences": owners } })).await;
-    }
     cli.run("del /registry/ --prefix");
+    let renew = || put(&db, MANAGER, json!({ "spec": { "renewTime": "2001-01-01T00:00:00.000000Z" } }));
+    renew().await;
+    let manager = async {
+        loop {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            renew().await;
+        }
+    };
+    let plan = tokio::select! {
+        plan = Revert::kubernetes_namespace("/registry", "shop", Point::Revision(2)).preview(&db) => plan.unwrap(),
+        () = manager => unreachable!(),
+    };
+    assert!(plan.warnings[0].contains("kube-controller-manager"), "{:?}", plan.warnings);
+}
 
-    let logs = scratch_dir().unwrap();
-    let mut command = cli.quorate.command();
-    command.args(["--command-timeout=60s", "--dial-timeout=60s", "--endpoints", &cli.endpoint]);
-    command.args(["revert", "--kubernetes-namespace", "shop", "--yes"]);
-    let process = Process::start(command, logs.path().join("revert")).unwrap();
-    eventually("the first wave", async || get(&db, "namespaces/shop").await).await;
-    process.signal(Signal::INT);
-    assert!(!process.wait_exit().success());
-    let said = process.log();
-    assert!(said.contains("Warning: kube-controller-manager") && said.contains("To undo: "), "{said}");
+mod slow {
+    use super::*;
 
-    let renewed = "2001-01-01T00:00:00.000000Z";
-    put(&db, "leases/kube-system/kube-controller-manager", json!({ "spec": { "renewTime": renewed } })).await;
-    let finish = said.lines().find_map(|line| line.strip_prefix("To finish the revert: quorate ")).unwrap();
-    let finish = format!("{finish} --yes -w json");
-    let outcome: Value = serde_json::from_str(&cli.quorate.run(&Vec::from_iter(finish.split(' '))).unwrap()).unwrap();
-    assert!(outcome["transactions"].as_u64().unwrap() <= 2 && outcome["warnings"] == json!([]), "{outcome}");
-    assert_eq!(cli.run("ls /registry/secrets/shop/").lines().count(), LINKS);
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn an_interrupted_revert_is_finished_without_pauses_once_the_controllers_have_stopped() {
+        // A pause of a second precedes each link, so the revert outlasts any wait.
+        const LINKS: usize = 200;
+        let Some((_cluster, cli, db)) = start(ClusterSpec::new(1)).await else { return };
+        put(&db, "namespaces/shop", json!({})).await;
+        for link in 0..LINKS {
+            let reference = |name: String| json!({ "apiVersion": "v1", "kind": "Secret", "name": name, "uid": name });
+            let owners = Vec::from_iter(link.checked_sub(1).map(|owner| reference(owner.to_string())));
+            put(&db, &format!("secrets/shop/{link}"), json!({ "metadata": { "ownerReferences": owners } })).await;
+        }
+        cli.run("del /registry/ --prefix");
+
+        let logs = scratch_dir().unwrap();
+        let mut command = cli.quorate.command();
+        command.args(["--command-timeout=60s", "--dial-timeout=60s", "--endpoints", &cli.endpoint]);
+        command.args(["revert", "--kubernetes-namespace", "shop", "--yes"]);
+        let process = Process::start(command, logs.path().join("revert")).unwrap();
+        eventually("the first wave", async || get(&db, "namespaces/shop").await).await;
+        process.signal(Signal::INT);
+        assert!(!process.wait_exit().success());
+        let said = process.log();
+        assert!(said.contains("Warning: kube-controller-manager") && said.contains("To undo: "), "{said}");
+
+        let renewed = "2001-01-01T00:00:00.000000Z";
+        put(&db, MANAGER, json!({ "spec": { "renewTime": renewed } })).await;
+        let finish = said.lines().find_map(|line| line.strip_prefix("To finish the revert: quorate ")).unwrap();
+        let finish = format!("{finish} --yes -w json");
+        let outcome: Value =
+            serde_json::from_str(&cli.quorate.run(&Vec::from_iter(finish.split(' '))).unwrap()).unwrap();
+        assert!(outcome["transactions"].as_u64().unwrap() <= 2 && outcome["warnings"] == json!([]), "{outcome}");
+        assert_eq!(cli.run("ls /registry/secrets/shop/").lines().count(), LINKS);
+    }
 }

@@ -19,6 +19,9 @@ use crate::report::Unit;
 impl Revert {
     /// Finds what the revert would do, and changes nothing. `store` is a client, or an embedded keyspace.
     ///
+    /// For a Kubernetes namespace, this waits to see whether kube-controller-manager renews its lease, normally for 20
+    /// seconds if it does not.
+    ///
     /// # Errors
     /// The point cannot be read, or the caller may not read the prefixes. A point that has been compacted needs a
     /// continuous backup and the keyspace's root role.
@@ -84,7 +87,7 @@ impl Revert {
             |prefix: &Bytes| format!("no key to revert begins with {}, so it excludes nothing", display_key(prefix));
         plan.warnings.extend(unused_exclusions.into_iter().map(unused));
         if let Some(namespace) = namespace {
-            plan.select(namespace.select().await?)?;
+            plan.select(namespace.select(self.reporter.as_ref()).await?)?;
         }
         plan.counted()
     }

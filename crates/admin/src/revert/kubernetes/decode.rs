@@ -239,8 +239,6 @@ pub struct DefinitionNames {
 pub struct LeaseSpec {
     #[prost(uint32, tag = "2")]
     pub lease_duration_seconds: u32,
-    #[prost(message, optional, tag = "4")]
-    pub renew_time: Option<Timestamp>,
 }
 
 #[derive(Message, Deserialize)]
@@ -251,10 +249,26 @@ pub struct Job {
 }
 
 #[derive(Message, Deserialize)]
-#[serde(default)]
+#[serde(default, rename_all = "camelCase")]
 pub struct JobStatus {
     #[prost(message, repeated, tag = "1")]
     pub conditions: Vec<Condition>,
+    #[prost(uint32, tag = "5")]
+    pub succeeded: u32,
+    #[prost(uint32, tag = "6")]
+    pub failed: u32,
+    #[prost(message, required, tag = "8")]
+    pub uncounted_terminated_pods: UncountedPods,
+}
+
+/// The UIDs of pods that the Job controller is about to count.
+#[derive(Message, Deserialize)]
+#[serde(default)]
+pub struct UncountedPods {
+    #[prost(string, repeated, tag = "1")]
+    pub succeeded: Vec<String>,
+    #[prost(string, repeated, tag = "2")]
+    pub failed: Vec<String>,
 }
 
 #[derive(Message, Deserialize)]

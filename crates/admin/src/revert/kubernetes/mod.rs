@@ -23,12 +23,14 @@ use futures::TryStreamExt as _;
 use quorate_client::{KeyChange, KeyValue};
 
 use self::hazards::Hazards;
+use self::jobs::Jobs;
 use self::layout::{JOBS, NAMESPACES, ObjectId};
 use self::object::{Object, Objects};
 use self::order::Order;
 use self::present::Present;
 pub(super) use self::present::Registry;
 use super::{Error, Point};
+use crate::report::Reporter;
 
 /// Collects what a namespace has lost since the revert's target.
 pub(super) struct Namespace<P> {
@@ -42,8 +44,7 @@ pub(super) struct Namespace<P> {
     /// Objects that were deleted and then created anew.
     replaced: Vec<ObjectId>,
     hazards: Hazards,
-    /// CronJobs whose last run before their deletion is not known.
-    stale_schedules: Vec<ObjectId>,
+    jobs: Jobs,
     skipped: u64,
     skipped_uids: HashSet<String>,
 }
@@ -113,7 +114,7 @@ impl<P: Present> Namespace<P> {
             missing: Objects::new(),
             replaced: Vec::new(),
             hazards: Hazards::default(),
-            stale_schedules: Vec::new(),
+            jobs: Jobs::default(),
             skipped: 0,
             skipped_uids: HashSet::new(),
         })
@@ -184,28 +185,26 @@ impl<P: Present> Namespace<P> {
             return Ok(false);
         }
         let keeps_progress = !matches!(id.resource.as_str(), JOBS | "cronjobs")
-            || jobs::advance(before, &id.path(&self.name), &self.present).await?;
+            || self.jobs.advance(before, &id, &self.name, &self.present).await?;
         if is_excluded && id.resource == NAMESPACES {
             return Err(Error::Kubernetes("the namespace itself cannot be excluded".into()));
         } else if is_excluded {
             self.hazards.add(hazards::EXCLUDED, &id);
-        } else if !keeps_progress && id.resource == JOBS {
-            self.hazards.add("it may have finished after that point, and would then run again", &id);
         } else if !keeps_progress {
-            self.stale_schedules.push(id.clone());
+            self.hazards.add("it may have finished after that point, and would then run again", &id);
         }
         let object = Object::read(&id, before);
         self.missing.insert(id, object);
         Ok(true)
     }
 
-    pub(super) async fn select(mut self) -> Result<Selection, Error> {
+    pub(super) async fn select(mut self, reporter: &dyn Reporter) -> Result<Selection, Error> {
         let own_id = self.own_id();
         let state_now = State::of(self.present.get(&own_id.path(&self.name)).await?.as_ref());
         let creates_namespace = self.missing.contains_key(&own_id);
         let mut warnings = Vec::from_iter(self.check_state(state_now, creates_namespace)?);
         self.skip_dependants_of_skipped();
-        let Self { present, prefix, name, mut missing, mut replaced, mut hazards, stale_schedules, skipped, .. } = self;
+        let Self { present, prefix, name, mut missing, mut replaced, mut hazards, jobs, skipped, .. } = self;
         let key = |id: &ObjectId| format!("{prefix}{}", id.path(&name));
 
         hazards.find(&missing, &replaced, &present).await?;
@@ -214,7 +213,7 @@ impl<P: Present> Namespace<P> {
         warnings.extend(reasons);
         let owners = owners::find(&missing, &name, &present).await?;
         warnings.extend(warnings::check(&missing, &owners, &present).await?);
-        warnings.extend(jobs::warn_of_stale_schedules(&stale_schedules, &missing));
+        warnings.extend(jobs.warnings(&missing));
         replaced.sort_by_key(|id| id.resource != "secrets");
         if !replaced.is_empty() {
             warnings.push(format!(
@@ -222,13 +221,15 @@ impl<P: Present> Namespace<P> {
                 replaced.iter().map(key).collect::<Vec<_>>().join(", ")
             ));
         }
+        // This may take a while, so it precedes the reading of the allocation maps, which must not change afterwards.
+        let may_race = !missing.is_empty() && !controllers::have_stopped(&present, reporter).await?;
         let reservations = reservations::reserve(&missing, &present, &mut warnings).await?;
 
         let Order { stages, mut pauses, indivisible } = order::sort(&missing, &owners);
-        if missing.is_empty() || controllers::have_stopped(&present).await? {
-            pauses.clear();
-        } else {
+        if may_race {
             warnings.push(controllers::WARNING.to_owned());
+        } else {
+            pauses.clear();
         }
         // No Service may return before its addresses are reserved.
         let first_stage = usize::from(!reservations.is_empty());

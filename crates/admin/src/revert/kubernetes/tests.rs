@@ -1,18 +1,25 @@
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use futures::{FutureExt, StreamExt, stream};
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
 use super::present::{Listing, Versions};
 use super::*;
+use crate::report::Silent;
 
 const SHOP: &str = "namespaces/shop";
 const MANAGER: &str = "leases/kube-system/kube-controller-manager";
 const PORTS: &str = "ranges/servicenodeports";
 
-/// Values by path, and the states that the history still has, from revision 10 on.
+tokio::task_local! {
+    static STARTED: Instant;
+}
+
+/// Values by path, and the states that the history still has, from revision 10 on, and after how many seconds the
+/// manager's lease is renewed.
 #[derive(Clone, Default)]
-struct Store(BTreeMap<String, Bytes>, Vec<Store>);
+struct Store(BTreeMap<String, Bytes>, Vec<Store>, Option<u64>);
 
 impl Store {
     fn shop() -> Self {
@@ -52,12 +59,14 @@ impl Store {
     }
 
     fn after(self, history: &[&Store]) -> Self {
-        Self(self.0, history.iter().copied().cloned().collect())
+        Self(self.0, history.iter().copied().cloned().collect(), self.2)
     }
 
-    fn manager_renewed(self, seconds_ago: u64) -> Self {
-        let time = humantime::format_rfc3339_micros(SystemTime::now() - Duration::from_secs(seconds_ago));
-        self.spec(MANAGER, json!({ "leaseDurationSeconds": 600, "renewTime": time.to_string() }))
+    /// Its clock is years behind.
+    fn manager(self, lease_seconds: u32, renewal_seconds: Option<u64>) -> Self {
+        let lease = json!({ "leaseDurationSeconds": lease_seconds, "renewTime": "2001-01-01T00:00:00.000000Z" });
+        let Self(values, history, _) = self.spec(MANAGER, lease);
+        Self(values, history, renewal_seconds)
     }
 
     /// An object with the name `oldest` was created before the others.
@@ -71,7 +80,9 @@ impl Store {
 
 impl Present for Store {
     async fn get(&self, path: &str) -> Result<Option<KeyValue>, quorate_client::Error> {
-        Ok(self.kv(path))
+        let is_renewed = path == MANAGER
+            && self.2.is_some_and(|seconds| STARTED.with(Instant::elapsed) >= Duration::from_secs(seconds));
+        Ok(self.kv(path).map(|kv| KeyValue { mod_revision: is_renewed.into(), ..kv }))
     }
 
     async fn history(&self, path: &str) -> Result<Versions, quorate_client::Error> {
@@ -106,7 +117,8 @@ fn select_excluding(then: &Store, now: &Store, excluded: &str) -> Result<(Select
             values.extend(change.before.map(|kv| (kv.key, kv.value)));
         }
     }
-    let selection = namespace.select().now_or_never().unwrap()?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
+    let selection = runtime.block_on(async { STARTED.scope(Instant::now(), namespace.select(&Silent)).await })?;
     values.extend(selection.reservations.iter().map(|(map, value)| (map.key.clone(), value.clone())));
     values.retain(|key, _| selection.stages.contains_key(key));
     assert_eq!(values.len(), selection.stages.len());
@@ -130,7 +142,7 @@ fn stages(selection: &Selection) -> String {
 
 #[track_caller]
 fn assert_warns(then: &Store, now: &Store, expected: &[&str]) {
-    let warnings = select(then, &now.clone().manager_renewed(9000)).unwrap().warnings;
+    let warnings = select(then, &now.clone().manager(15, None)).unwrap().warnings;
     assert_eq!(warnings.len(), expected.len(), "{warnings:#?}");
     for (warning, expected) in warnings.iter().zip(expected) {
         assert!(warning.contains(expected), "{warning}");
@@ -456,6 +468,45 @@ fn a_finished_job_never_runs_again() {
 }
 
 #[test]
+fn a_job_keeps_no_failure_that_the_deletion_caused() {
+    const JOB: &str = "jobs/shop/export";
+    let condition = |kind: &str| json!({ "failed": 1, "conditions": [{ "type": kind, "status": "True" }] });
+    let before = |status: Value| Store::shop().json(JOB, json!({ "status": status }));
+    let during = |status: Value| before(status).terminating(SHOP);
+    let running = before(json!({ "active": 2 }));
+    let began = running.clone().terminating(SHOP);
+    let retrying = before(json!({ "failed": 1 }));
+    let failed_before = before(condition("Failed"));
+    let counting = during(json!({ "uncountedTerminatedPods": { "failed": ["pod"] } }));
+    let failed = during(condition("FailureTarget"));
+    let halfway = during(json!({ "succeeded": 1 }));
+    let mixed = during(json!({ "succeeded": 1, "failed": 1 }));
+    let complete = during(condition("Complete"));
+    let sealed = Store::default().terminating(SHOP).encrypted("key", &[JOB]);
+    for (case, (history, restored, warning)) in [
+        (&[&running, &began, &counting, &failed][..], Some(&running), None),
+        (&[&running, &retrying, &failed], Some(&retrying), None),
+        (&[&running, &failed_before, &failed_before.clone().terminating(SHOP)], Some(&failed_before), None),
+        (&[&running, &halfway, &mixed], Some(&halfway), None),
+        (&[&running, &counting, &complete], Some(&complete), None),
+        (&[&running, &mixed], Some(&running), Some("jobs/export will repeat the work")),
+        (&[&running, &sealed], Some(&sealed), Some("jobs/export is encrypted, and changed")),
+        // The beginning of the deletion has been compacted.
+        (&[&began, &failed], Some(&running), None),
+        (&[&failed], None, Some("export, because it may have finished")),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        let now = Store::default().manager(15, None).after(history);
+        let (selection, values) = select_excluding(&running, &now, "").unwrap();
+        assert_eq!(values.get(format!("/registry/{JOB}").as_bytes()), restored.map(|store| &store.0[JOB]), "{case}");
+        let warnings = selection.warnings.join("\n");
+        assert!(warning.map_or(warnings.is_empty(), |warning| warnings.contains(warning)), "{case}: {warnings}");
+    }
+}
+
+#[test]
 fn addresses_are_reserved_before_their_service_returns() {
     let spec = json!({ "clusterIP": "10.0.0.10", "ports": [{ "nodePort": 30000 }, { "nodePort": 30009 }] });
     let then = Store::shop().spec("services/specs/shop/web", spec);
@@ -486,16 +537,20 @@ fn addresses_are_reserved_before_their_service_returns() {
 }
 
 #[test]
-fn only_an_expired_lease_shows_that_the_controllers_have_stopped() {
+fn only_a_lease_that_is_not_renewed_shows_that_the_controllers_have_stopped() {
     let then = Store::shop()
         .plain(&["example.org/apps/shop/app"])
         .owned("deployments/shop/web", "example.org/v1", "App", "app")
         .owned("replicasets/shop/web-1", "apps/v1", "Deployment", "web");
     for (now, has_stopped) in [
         (Store::default(), false),
-        (Store::default().manager_renewed(0), false),
+        (Store::default().manager(15, Some(2)), false),
+        // Another replica takes over.
+        (Store::default().manager(1, Some(19)), false),
+        (Store::default().manager(137, Some(26)), false),
+        (Store::default().manager(u32::MAX, None), false),
         (Store::default().encrypted("key", &[MANAGER]), false),
-        (Store::default().manager_renewed(601), true),
+        (Store::default().manager(15, None), true),
     ] {
         let selection = select(&then, &now).unwrap();
         let is_warned = selection.warnings.iter().any(|warning| warning.contains("kube-controller-manager"));

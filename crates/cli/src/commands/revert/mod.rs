@@ -77,7 +77,7 @@ pub struct RevertArgs {
     #[arg(long)]
     show_values: bool,
 
-    /// List every key that would be written, and change nothing
+    /// List every key that would be written, change nothing, and exit as the revert would
     #[arg(long)]
     dry_run: bool,
 
@@ -109,11 +109,13 @@ impl RevertArgs {
         let check = if self.atomic && plan.transactions > 1 { Err(Error::NotAtomic) } else { plan.check().await };
         if !will_write {
             let obstacle = check.err().map(|error| explain(&error));
-            obstacle.iter().for_each(|obstacle| eprintln!("Warning: this revert would fail: {obstacle}"));
             if is_json {
-                preview.print_json(obstacle)?;
+                preview.print_json(obstacle.clone())?;
             }
-            return if self.dry_run { Ok(()) } else { check_complete(plan.counts) };
+            return match obstacle {
+                Some(obstacle) => Err(CliError::failed(format!("this revert would fail: {obstacle}"))),
+                None => check_complete(plan.counts, self.dry_run),
+            };
         }
         check.map_err(unwritten)?;
         if will_ask {
@@ -136,7 +138,7 @@ impl RevertArgs {
         } else {
             report::outcome(&plan, &outcome)?;
         }
-        let Some(key) = outcome.too_large.first() else { return check_complete(outcome.counts) };
+        let Some(key) = outcome.too_large.first() else { return check_complete(outcome.counts, false) };
         Err(CliError::failed(format!(
             "{} could not be written within the members' --max-request-bytes, such as {}; raise it and revert again",
             report::keys(outcome.counts.too_large),
@@ -176,7 +178,7 @@ impl RevertArgs {
 }
 
 /// Fails if keys still differ from the point, apart from the excluded ones and those that Kubernetes creates again.
-fn check_complete(counts: Counts) -> Result<(), CliError> {
+fn check_complete(counts: Counts, is_dry_run: bool) -> Result<(), CliError> {
     let reasons = [
         (counts.leased, "with a lease"),
         (counts.lease_ended, "whose lease has ended"),
@@ -188,8 +190,9 @@ fn check_complete(counts: Counts) -> Result<(), CliError> {
     if left_out.is_empty() {
         return Ok(());
     }
+    let verdict = if is_dry_run { "would be incomplete: it would leave" } else { "is incomplete: it left" };
     Err(CliError::failed(format!(
-        "the revert is incomplete: it left out {}. If that is intended, name such keys with --exclude",
+        "the revert {verdict} out {}. If that is intended, name such keys with --exclude",
         left_out.join(", and ")
     )))
 }

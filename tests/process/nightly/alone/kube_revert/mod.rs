@@ -102,7 +102,7 @@ async fn check_warnings(plane: &ControlPlane, time: &str) {
         plane.wait_until_gone(path).await;
     }
     plane.create(RIVAL, shop::service());
-    let preview = plane.revert(&format!("--kubernetes-namespace shop --to-time {time} --dry-run")).unwrap();
+    let preview = plane.revert(&format!("--kubernetes-namespace shop --to-time {time} --dry-run")).unwrap_err();
     for warning in [
         "no current object uses the encryption key aescbc:v1:key1",
         "the CRD gadgets.example.org is missing",
@@ -121,7 +121,7 @@ async fn check_warnings(plane: &ControlPlane, time: &str) {
     shop::define(plane, "Gadget", "gadgets", "v2").await;
     let lease = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/kube-controller-manager";
     plane.create(lease, json!({ "spec": { "leaseDurationSeconds": 15, "renewTime": "2001-01-01T00:00:00.000000Z" } }));
-    let preview = plane.revert(&format!("--kubernetes-namespace shop --to-time {time} --dry-run")).unwrap();
+    let preview = plane.revert(&format!("--kubernetes-namespace shop --to-time {time} --dry-run")).unwrap_err();
     assert!(preview.contains("no longer lists the version v1") && !preview.contains("has stopped"), "{preview}");
     for path in [lease, &format!("{DEFINITIONS}/gadgets.example.org")] {
         plane.delete(path);
