@@ -176,7 +176,7 @@ fn normalize(text: &str) -> String {
         words.pop();
     }
     // In `+10 2026`, chrono would take the century for the offset's minutes.
-    let words = words.iter().map(|word| [word, if is_offset(word) && word.len() == 3 { "00" } else { "" }].concat());
+    let words = words.iter().map(|&word| [word, if is_offset(word) && word.len() == 3 { "00" } else { "" }].concat());
     words.collect::<Vec<_>>().join(" ").replace("UTC", "Z").replace("GMT", "Z")
 }
 
