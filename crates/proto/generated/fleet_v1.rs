@@ -220,6 +220,10 @@ pub struct History {
     /// Set from a restore of several members until a Stamp has bumped the revision.
     #[prost(bool, tag = "14")]
     pub awaits_bump: bool,
+    /// The latest entries in which a client changed something other than keys, oldest first. They are positions instead of
+    /// a count, because version 0.4.0 neither records nor keeps them, and counts would then differ between replicas.
+    #[prost(message, repeated, tag = "130")]
+    pub changes: ::prost::alloc::vec::Vec<LogPosition>,
 }
 /// Values of Standing.writes.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -269,6 +273,10 @@ pub struct Fork {
     /// Otherwise, the peer URLs that the new members share with `parent_members`.
     #[prost(string, repeated, tag = "14")]
     pub shared_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The entry up to which it took the parent's History.changes, even if it took no keys or took them from the backup.
+    /// If not set, that is `parent_end`.
+    #[prost(message, optional, tag = "130")]
+    pub changes_end: ::core::option::Option<LogPosition>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MemberAddress {
@@ -289,6 +297,9 @@ pub struct Discard {
     /// What the operator saw of it. A rival that has written more since is a rival again.
     #[prost(uint64, tag = "3")]
     pub writes: u64,
+    /// The same for History.changes. Version 0.4.0 leaves it out, and gives up all of them.
+    #[prost(message, optional, tag = "130")]
+    pub last_log: ::core::option::Option<LogPosition>,
 }
 /// A leader's first entry.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -339,7 +350,8 @@ pub struct Standing {
     /// Grows with every applied change to keys, users and roles.
     #[prost(uint64, tag = "7")]
     pub writes: u64,
-    /// The last entry with such a change, if that is not applied yet. Raft's messages leave it out.
+    /// The last entry with such a change or one for History.changes, if that is not applied yet. Raft's messages leave it
+    /// out.
     #[prost(message, optional, tag = "8")]
     pub unapplied_write: ::core::option::Option<LogPosition>,
     /// The terms in the rest of its log. They have only `position` and `nonce`.
@@ -347,6 +359,9 @@ pub struct Standing {
     pub unapplied_terms: ::prost::alloc::vec::Vec<TermMark>,
     #[prost(bool, tag = "10")]
     pub is_catalog_only: bool,
+    /// Whether its member judges rivals by History.changes too, which version 0.4.0 does not.
+    #[prost(bool, tag = "130")]
+    pub knows_changes: bool,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -423,6 +438,9 @@ impl Activity {
 pub struct CatalogChange {
     #[prost(message, repeated, tag = "1")]
     pub rows: ::prost::alloc::vec::Vec<Row>,
+    /// Whether it belongs in History.changes, because a client asked for it. Version 0.4.0 ignores this.
+    #[prost(bool, tag = "130")]
+    pub is_requested: bool,
 }
 /// Row 0 is the CatalogHeader. Any other is the KeyspaceRecord with that ID.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -4941,6 +4941,9 @@ pub struct TimelineSide {
     /// The revisions that no other side has. 0 if that is not known.
     #[prost(int64, tag = "12")]
     pub own_revisions: i64,
+    /// The changes to keyspaces, users, roles and other settings that no other side has. At most 32 are counted.
+    #[prost(uint32, tag = "130")]
+    pub own_changes: u32,
 }
 #[non_exhaustive]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -254,11 +254,20 @@ pub(crate) struct CatalogEdit<'a> {
     pub base: &'a Catalog,
     header: CatalogHeader,
     rows: Vec<Row>,
+    is_requested: bool,
 }
 
 impl<'a> CatalogEdit<'a> {
     pub fn new(base: &'a Catalog) -> Self {
-        Self { base, header: base.header.clone(), rows: Vec::new() }
+        Self { base, header: base.header.clone(), rows: Vec::new(), is_requested: false }
+    }
+
+    /// Says that a client has asked for this edit, so that no other timeline may undo it unless an operator chooses so.
+    ///
+    /// Housekeeping and recoveries do not call this, or a side that no client uses would stop others. Neither does a
+    /// creation, because the later timeline [adopts](Self::adopt) the keyspace, or else is a rival.
+    pub fn mark_requested(&mut self) {
+        self.is_requested = true;
     }
 
     /// An ID for a keyspace or a replica.
@@ -369,7 +378,7 @@ impl<'a> CatalogEdit<'a> {
         if self.header != self.base.header {
             self.rows.push(Row { id: HEADER_ROW, value: self.header.encode_to_vec().into() });
         }
-        (!self.rows.is_empty()).then_some(CatalogChange { rows: self.rows })
+        (!self.rows.is_empty()).then_some(CatalogChange { rows: self.rows, is_requested: self.is_requested })
     }
 }
 

@@ -88,6 +88,9 @@ impl LocalCatalog {
             if outcome.await != Ok(Ok(())) {
                 return Err(Error::LeaderChanged.into());
             }
+            if change.is_requested {
+                cluster.raft.lineage.record_acknowledged_write();
+            }
         }
         Ok(cluster.state.applied().index)
     }

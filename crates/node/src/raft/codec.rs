@@ -122,10 +122,9 @@ pub(crate) fn catalog_body(change: &CatalogChange) -> Bytes {
     [&[CATALOG][..], &change.encode_to_vec()].concat().into()
 }
 
-/// The rows that a log body writes to the catalog. `None` for any other kind of entry.
-pub(super) fn catalog_rows(body: &Bytes) -> Option<io::Result<Vec<(u32, Bytes)>>> {
-    let change = CatalogChange::decode(body.strip_prefix(&[CATALOG])?).map_err(invalid);
-    Some(change.map(|change| change.rows.into_iter().map(|row| (row.id, row.value)).collect()))
+/// `None` for any other kind of entry.
+pub(super) fn catalog_change_of(body: &Bytes) -> Option<io::Result<CatalogChange>> {
+    Some(CatalogChange::decode(body.strip_prefix(&[CATALOG])?).map_err(invalid))
 }
 
 pub(super) fn entry_from_body(term: u64, index: u64, body: Bytes) -> io::Result<Entry> {
@@ -229,8 +228,8 @@ pub(crate) fn check_entry(term: u64, index: u64, body: Bytes) -> io::Result<()> 
     }
     match entry_from_body(term, index, body)?.payload {
         EntryPayload::Blank | EntryPayload::Membership(_) => Ok(()),
-        EntryPayload::Normal(data) => match catalog_rows(&data.0) {
-            Some(rows) => rows.map(drop),
+        EntryPayload::Normal(data) => match catalog_change_of(&data.0) {
+            Some(change) => change.map(drop),
             None => quorate_core::codec::decode_entry(data.0.slice(1..)).map(drop).map_err(io::Error::other),
         },
     }

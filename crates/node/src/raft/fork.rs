@@ -86,6 +86,7 @@ pub(crate) fn leave_timeline(me: MemberId, log: &GroupLog, store: &Arc<Store>) -
         let unfinished = Fork {
             id: me.get() ^ standing.last_log.unwrap_or_default().index,
             parent_end: standing.last_log.filter(|_| !standing.is_catalog_only),
+            changes_end: Some(standing.last_log.unwrap_or_default()),
             parent_revision: standing.revision,
             parent_writes: standing.writes,
             start: Some(LogPosition { term: u64::MAX, index: u64::MAX }),
@@ -122,6 +123,7 @@ impl NewTimeline {
         let mut fork = self.fork;
         let unfinished = history.forks.pop().unwrap_or_default();
         fork.parent_end = unfinished.parent_end;
+        fork.changes_end = unfinished.changes_end;
         fork.parent_members = addresses_of(&store.membership())?;
         (fork.parent_revision, fork.parent_writes) = if unfinished.start_revision == 0 {
             (store.revision().get(), writes(store.revision(), &store.auth()))
@@ -175,6 +177,9 @@ impl NewTimeline {
         let membership = self.membership()?;
         let applied = applied_of(self.start());
         let mut fork = Fork { parent_members: addresses_of(&store.membership())?, ..self.fork };
+        if self.catalog.is_some() {
+            fork.changes_end = history::of(&own).forks.last().and_then(|unfinished| unfinished.changes_end);
+        }
         match &archived.provenance {
             Provenance::OwnLog { history: of_base, end } => {
                 // After an interrupted fork, the replica may have applied terms that the archived log has overwritten.
@@ -182,7 +187,7 @@ impl NewTimeline {
                     |history: &History| history::recency(history.terms.last().and_then(|mark| mark.position));
                 let knows_more = !history::is_forking(&own) && last_term(&history) > last_term(of_base);
                 if history::timeline_id(of_base) != 0 && !knows_more {
-                    history = of_base.clone();
+                    history = History { changes: history.changes, ..of_base.clone() };
                 }
                 fork.parent_end = Some(*end);
                 fork.parent_revision = meta.revision.get();

@@ -7,8 +7,8 @@ use crate::env::blocking;
 use crate::timeline::history;
 use bytes::Bytes;
 use quorate_core::codec::decode_entry;
-use quorate_core::{AuthState, Command, MemberId, Revision, Term};
-use quorate_proto::fleet_v1::{LogPosition, Standing, TermMark};
+use quorate_core::{AuthCommand, AuthState, Command, MemberId, Revision, Term};
+use quorate_proto::fleet_v1::{LogPosition, Stamp, Standing, TermMark};
 use quorate_storage::{SnapshotMeta, Store};
 use quorate_wal::GroupLog;
 use std::io;
@@ -32,6 +32,45 @@ pub(crate) fn is_client_write(command: &Command) -> bool {
     matches!(command, Command::Txn(_) | Command::LeaseRevoke { .. } | Command::Auth(_))
 }
 
+/// Whether the command belongs in the history's changes if it has an effect.
+pub(super) fn is_change(command: &Command) -> bool {
+    match command {
+        Command::Auth(command) => !matches!(command, AuthCommand::TokenAssign { .. }),
+        Command::DowngradeEnable(_) | Command::DowngradeCancel => true,
+        // The revision counts what these do to keys. A lease without keys and a compaction hold no data.
+        Command::Txn(_) | Command::LeaseGrant { .. } | Command::LeaseRevoke { .. } | Command::Compact { .. } => false,
+        // Each timeline keeps these up to date by itself.
+        Command::LeaseCheckpoint { .. }
+        | Command::MemberPublish { .. }
+        | Command::MemberForget { .. }
+        | Command::AlarmActivate(_)
+        | Command::AlarmDeactivate(_)
+        | Command::ClusterVersionSet(_) => false,
+    }
+}
+
+/// Whether the stamp records that an operator has removed a member, which is one of the history's changes.
+pub(super) fn is_removal(stamp: &Stamp) -> bool {
+    !stamp.retired_urls.is_empty()
+}
+
+/// Whether applying this log body may add to a replica's writes or changes.
+fn may_write(body: &Bytes) -> io::Result<bool> {
+    if let Some(stamp) = codec::stamp_of(body) {
+        return Ok(is_removal(&stamp?));
+    }
+    if let Some(change) = codec::catalog_change_of(body) {
+        return Ok(change?.is_requested);
+    }
+    let commands = codec::commands_of(body);
+    if commands.is_empty() {
+        return Ok(false);
+    }
+    let batches = decode_entry(commands).map_err(io::Error::other)?.batches;
+    let mut requests = batches.iter().flat_map(|batch| &batch.requests);
+    Ok(requests.any(|request| is_client_write(&request.command) || is_change(&request.command)))
+}
+
 /// The standing of a replica that has just installed this snapshot.
 pub(crate) fn snapshot_standing(cluster_id: u64, meta: &SnapshotMeta) -> io::Result<Standing> {
     let applied = last_of(meta.applied).map(LogPosition::from);
@@ -42,6 +81,7 @@ pub(crate) fn snapshot_standing(cluster_id: u64, meta: &SnapshotMeta) -> io::Res
         last_log: applied,
         revision: meta.revision.get(),
         writes: writes(meta.revision, meta.auth()),
+        knows_changes: true,
         ..Standing::default()
     })
 }
@@ -80,6 +120,7 @@ impl Stored<'_> {
             unapplied_write: None,
             unapplied_terms: self.terms_between(applied.unwrap_or_default(), last.unwrap_or_default())?,
             is_catalog_only: is_catalog_only(&membership, self.member)? == Some(true),
+            knows_changes: true,
         })
     }
 
@@ -88,12 +129,7 @@ impl Stored<'_> {
         let [applied, last] = [standing.applied, standing.last_log].map(|position| position.unwrap_or_default().index);
         for index in (applied + 1..=last).rev() {
             let Some((position, body)) = self.entry(index)? else { continue };
-            let commands = codec::commands_of(&body);
-            if commands.is_empty() {
-                continue;
-            }
-            let batches = decode_entry(commands).map_err(io::Error::other)?.batches;
-            if batches.iter().flat_map(|batch| &batch.requests).any(|request| is_client_write(&request.command)) {
+            if may_write(&body)? {
                 standing.unapplied_write = Some(position);
                 break;
             }

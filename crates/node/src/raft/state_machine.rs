@@ -7,7 +7,7 @@ use super::codec;
 use super::durable_marks::DurableMarks;
 use super::lineage::Lineage;
 use super::reply::{AppliedReply, ReplyBuilder};
-use super::standing::writes;
+use super::standing::{is_change, is_removal, writes};
 use super::types::{CommittedLeaderId, Entry, LogId, Membership, RaftLogId, SnapshotMeta, StoredMembership, Types};
 use crate::common::error::Error;
 use crate::common::{DISK_FULL_BACKOFF, migration};
@@ -21,7 +21,7 @@ use quorate_core::codec::{Entry as Commands, decode_entry};
 use quorate_core::{
     Caller, Command, Delta, KeyRange, MemberId, Op, Rejection, Reply, Request, Revision, SystemChange, Txn, View,
 };
-use quorate_proto::fleet_v1::{Stamp, TermMark};
+use quorate_proto::fleet_v1::{CatalogChange, Stamp, TermMark};
 use quorate_storage::{Applied, Installer, SharedRecords, SnapshotMeta as StoredSnapshotMeta, StorageError, Store};
 use std::io;
 use std::sync::Arc;
@@ -181,14 +181,8 @@ impl<H: ApplyHooks> StateMachine<H> {
                 if let Some(stamp) = codec::stamp_of(&data.0) {
                     return self.apply_stamp(stamp.map_err(|e| undecodable(e.to_string()))?, log_id, times);
                 }
-                if let Some(rows) = codec::catalog_rows(&data.0) {
-                    let rows = rows.map_err(|e| undecodable(e.to_string()))?;
-                    let mut writer = self.store.writer();
-                    writer.set_catalog_rows(rows, applied);
-                    writer.publish();
-                    drop(writer);
-                    self.hooks.on_membership(log_id);
-                    return Ok(());
+                if let Some(change) = codec::catalog_change_of(&data.0) {
+                    return self.apply_catalog_change(change.map_err(|e| undecodable(e.to_string()))?, log_id);
                 }
                 let entry = decode_entry(data.0.slice(1..)).map_err(|e| undecodable(e.to_string()))?;
                 let mut commands = entry.batches.iter().flat_map(|batch| &batch.requests);
@@ -215,6 +209,22 @@ impl<H: ApplyHooks> StateMachine<H> {
         }
     }
 
+    fn apply_catalog_change(&self, change: CatalogChange, log_id: LogId) -> io::Result<()> {
+        let applied = codec::applied_of(log_id);
+        let mut writer = self.store.writer();
+        if change.is_requested {
+            let membership = self.store.membership();
+            let mut history = history::read(&membership)?;
+            history::record_change(&mut history, log_id.into());
+            writer.set_membership(history::attach(&membership, history)?.into(), applied);
+        }
+        writer.set_catalog_rows(change.rows.into_iter().map(|row| (row.id, row.value)).collect(), applied);
+        writer.publish();
+        drop(writer);
+        self.hooks.on_membership(log_id);
+        Ok(())
+    }
+
     fn apply_stamp(&self, stamp: Stamp, log_id: LogId, times: ApplyTimes) -> io::Result<()> {
         let mut history = history::read(&self.store.membership())?;
         // A later leader repeats the bump if it has not applied this one yet.
@@ -229,6 +239,9 @@ impl<H: ApplyHooks> StateMachine<H> {
             writes: writes(revision, &self.store.auth()),
             ..TermMark::default()
         };
+        if is_removal(&stamp) {
+            history::record_change(&mut history, log_id.into());
+        }
         history::apply_stamp(&mut history, stamp, mark);
         let membership = history::attach(&self.store.membership(), history)?;
         let mut writer = self.store.writer();
@@ -259,6 +272,7 @@ impl<H: ApplyHooks> StateMachine<H> {
         let mut system: Vec<SystemChange> = Vec::new();
         let mut batches = Vec::with_capacity(entry.batches.len());
         let is_expiry = entry.batches.iter().flat_map(|batch| &batch.requests).all(expires_a_lease);
+        let mut has_change = false;
         let mut writer = self.store.writer();
         let revision_before = writer.revision();
         let replies = ReplyBuilder::new(&self.store);
@@ -279,6 +293,7 @@ impl<H: ApplyHooks> StateMachine<H> {
                     (delta.is_ok(), None, delta.unwrap_or_default())
                 };
                 system.extend(delta.system.iter().cloned());
+                has_change |= !delta.system.is_empty() && is_change(command);
                 let committed = writer.commit_shared(delta, applied);
                 if succeeded && let Command::Txn(txn) = command {
                     self.hooks.on_txn(txn, !committed.is_empty());
@@ -302,11 +317,16 @@ impl<H: ApplyHooks> StateMachine<H> {
             }
         }
         writer.record_time(revision_before, entry.time_ms);
-        if is_expiry && writer.revision() > revision_before {
-            let [before, after] = [revision_before, writer.revision()].map(|revision| writes(revision, &writer.auth()));
+        if has_change || (is_expiry && writer.revision() > revision_before) {
             let membership = self.store.membership();
             let mut history = history::read(&membership)?;
-            history::record_automatic_writes(&mut history, before, after);
+            if has_change {
+                history::record_change(&mut history, log_id.into());
+            } else {
+                let auth = writer.auth();
+                let [before, after] = [revision_before, writer.revision()].map(|revision| writes(revision, &auth));
+                history::record_automatic_writes(&mut history, before, after);
+            }
             writer.set_membership(history::attach(&membership, history)?.into(), applied);
         }
         writer.publish();

@@ -2,8 +2,8 @@
 
 use super::picture::{Kin, View};
 use crate::common::keyspace_kind::KeyspaceKind;
-use crate::timeline::history::{self, fork_id, recency, timeline_id, unshared_forks};
-use crate::timeline::relation::{Relation, is_empty, terms};
+use crate::timeline::history::{self, CHANGES_MAX, fork_id, recency, timeline_id, unshared_forks};
+use crate::timeline::relation::{Relation, changes_of_its_own, is_empty, terms};
 use quorate_proto::fleet_v1::{Fork, ForkCause, ReplicaView, Standing};
 use quorate_proto::quorate_v1::TimelineSide;
 use quorate_proto::state::SPLIT_BRAIN;
@@ -100,6 +100,11 @@ impl Kin<'_> {
             described.own_revisions = count.unwrap_or(0);
             facts.extend(count.map(|count| format!("revisions that only it has: {count}")));
         }
+        let changes = rivals().map(|other| (changes_of_its_own(own, self.standing(other)), self.standing(other)));
+        if let Some((count @ 1.., rival)) = changes.min_by_key(|(count, _)| *count) {
+            described.own_changes = count as u32;
+            facts.push(describe_changes(count, own, rival));
+        }
         if has_unapplied_writes {
             let entries = own.last_log.unwrap_or_default().index.saturating_sub(own.applied.unwrap_or_default().index);
             facts.push(format!("later entries in its log, with writes that may have been acknowledged: {entries}"));
@@ -192,6 +197,14 @@ fn revisions_of_its_own(own: &Standing, other: &Standing) -> Option<i64> {
     let parted_at = own_forks.first().into_iter().chain(other_forks.first()).map(|fork| fork.parent_revision).min()?;
     let skipped = |fork: &Fork| (fork.start_revision - fork.parent_revision).max(0);
     Some((own.revision - parted_at - own_forks.iter().map(skipped).sum::<i64>()).max(0))
+}
+
+fn describe_changes(count: usize, own: &Standing, rival: &Standing) -> String {
+    // A restore records only the changes of its base, and not those that it has replayed on top.
+    let is_rival_restored = unshared_forks(history::of(rival), history::of(own)).iter().any(history::is_restore);
+    let verb = if is_rival_restored { "may have" } else { "has" };
+    let more = if count == CHANGES_MAX { " or more" } else { "" };
+    format!("changes to keyspaces, users or settings that only it {verb}: {count}{more}")
 }
 
 fn keyspaces_of_its_own(own: &View, others: &[&View]) -> Option<String> {

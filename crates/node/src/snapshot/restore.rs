@@ -298,6 +298,7 @@ impl Original {
         let mut history = history::read(&self.membership).map_err(Error::fatal)?;
         // The log starts again.
         history.terms.clear();
+        let last_change = std::mem::take(&mut history.changes).pop();
         history.awaits_bump = false;
         let members = raft::addresses_of(&store.membership())?;
         let urls: Vec<_> = members.iter().flat_map(|member| &member.peer_urls).collect();
@@ -313,6 +314,7 @@ impl Original {
             shared_urls: if self.declared.is_some() { Vec::new() } else { self.shared_urls(store)? },
             parent_revision: revision.get(),
             parent_members: self.members()?,
+            changes_end: Some(last_change.unwrap_or_default()),
             start: Some(RESTORED_LOG_ID.into()),
             start_revision: store.revision().get(),
             ..Fork::default()

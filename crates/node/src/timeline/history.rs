@@ -14,6 +14,9 @@ const FORKS_MAX: usize = 16;
 /// A divergence is recognized as long as both sides remember one of the terms since.
 const TERMS_MAX: usize = 64;
 
+/// Only the latest change decides anything. The others are for the count that an operator sees.
+pub(crate) const CHANGES_MAX: usize = 32;
+
 /// A restore on a machine that was retired before these is a rival again.
 const RETIRED_URLS_MAX: usize = 32;
 
@@ -36,6 +39,7 @@ pub(crate) fn of(standing: &Standing) -> &History {
         automatic_writes: None,
         retired_urls: Vec::new(),
         awaits_bump: false,
+        changes: Vec::new(),
     };
     standing.history.as_ref().unwrap_or(&UNKNOWN)
 }
@@ -54,6 +58,10 @@ pub(crate) fn timeline_id(history: &History) -> u64 {
 pub(crate) fn unshared_forks<'a>(own: &'a History, other: &History) -> &'a [Fork] {
     let is_shared = |fork: &Fork| other.forks.iter().any(|theirs| theirs.id == fork.id);
     &own.forks[own.forks.iter().rposition(is_shared).map_or(0, |shared| shared + 1)..]
+}
+
+pub(crate) fn is_restore(fork: &Fork) -> bool {
+    matches!(fork.cause(), ForkCause::Restored | ForkCause::Copied)
 }
 
 /// Orders log positions as an election does.
@@ -93,10 +101,14 @@ pub(crate) fn apply_stamp(history: &mut History, stamp: Stamp, mark: TermMark) {
 /// Records the bump that a restore has left to the first leader.
 pub(crate) fn record_bump(history: &mut History, revision: i64) {
     history.awaits_bump = false;
-    let is_restore = |fork: &&mut Fork| matches!(fork.cause(), ForkCause::Restored | ForkCause::Copied);
-    if let Some(restore) = history.forks.iter_mut().rfind(is_restore) {
+    if let Some(restore) = history.forks.iter_mut().rfind(|fork| is_restore(fork)) {
         restore.start_revision = revision;
     }
+}
+
+/// Records that a client changed something other than keys in the entry at `position`.
+pub(crate) fn record_change(history: &mut History, position: LogPosition) {
+    push_bounded(&mut history.changes, position, CHANGES_MAX);
 }
 
 /// Records that [`Standing::writes`] went from `before` to `after` without a client.

@@ -1,11 +1,12 @@
 //! Tells how two replicas of a keyspace are related.
 //!
 //! INVARIANT(timeline): a replica takes entries only from its own timeline. It moves to another one only if that has
-//! every write that the replica may have acknowledged, or after it has put a copy of itself into the trash.
+//! every write that the replica may have acknowledged, or after it has put a copy of itself into the trash. A change to
+//! the catalog, users, roles or other settings is a write too; see [`History::changes`].
 
 use super::history::{self, fork_id, recency, unshared_forks};
 use crate::released;
-use quorate_proto::fleet_v1::{Fork, ForkCause, History, LogPosition, Standing, TermMark};
+use quorate_proto::fleet_v1::{Discard, Fork, ForkCause, History, LogPosition, Standing, TermMark};
 
 /// What another replica's timeline is to this one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -62,14 +63,47 @@ pub(crate) fn is_empty(standing: &Standing) -> bool {
 /// Whether an operator gave up `loser`, as it is now, for the timeline of `winner`.
 pub(crate) fn has_discarded(winner: &Standing, loser: &Standing) -> bool {
     let timeline = (loser.cluster_id, fork_id(history::of(loser)));
+    let last_change = recency(history::of(loser).changes.last().copied());
+    let covers = |discard: &Discard| {
+        loser.writes <= discard.writes && discard.last_log.is_none_or(|seen| last_change <= recency(Some(seen)))
+    };
     let mut discards = history::of(winner).forks.iter().flat_map(|fork| &fork.discards);
-    discards.any(|discard| (discard.cluster_id, discard.fork_id) == timeline && loser.writes <= discard.writes)
+    discards.any(|discard| (discard.cluster_id, discard.fork_id) == timeline && covers(discard))
+}
+
+/// What gives up `loser` as it is now.
+pub(crate) fn discard_of(loser: &Standing) -> Discard {
+    Discard {
+        cluster_id: loser.cluster_id,
+        fork_id: fork_id(history::of(loser)),
+        writes: loser.writes,
+        last_log: Some(loser.last_log.unwrap_or_default()),
+    }
 }
 
 /// Whether `own` has applied a client's write since it parted from `other`. True if that is not known.
 pub(crate) fn has_client_writes(own: &Standing, other: &Standing) -> bool {
-    own.cluster_id != other.cluster_id
-        || (!continues(other, own) && history::last_client_write(own) > writes_at_parting(own, other))
+    let has_writes = || history::last_client_write(own) > writes_at_parting(own, other);
+    // Version 0.4.0 would not yield to such a claim, so both sides would serve.
+    let has_changes = || other.knows_changes && changes_of_its_own(own, other) > 0;
+    own.cluster_id != other.cluster_id || (!continues(other, own) && (has_writes() || has_changes()))
+}
+
+/// How many of the [`History::changes`] of `own` are from after it parted from `other`.
+pub(crate) fn changes_of_its_own(own: &Standing, other: &Standing) -> usize {
+    let [ours, theirs] = [own, other].map(history::of);
+    let our_forks = unshared_forks(ours, theirs);
+    // A restore forgets the earlier changes, because its log starts again.
+    if our_forks.iter().any(history::is_restore) {
+        return ours.changes.len();
+    }
+    let is_own = |change: LogPosition| match (our_forks.first(), unshared_forks(theirs, ours).first()) {
+        (Some(fork), _) if recency(Some(change)) > recency(fork.start) => true,
+        (_, Some(fork)) => !has_taken_change(own, change, fork, other),
+        (Some(_), None) => false,
+        (None, None) => !has_applied_change(own, change, other.applied.unwrap_or_default(), other),
+    };
+    ours.changes.iter().filter(|change| is_own(**change)).count()
 }
 
 /// A lower limit for [`Standing::writes`] at the point where `own` left the history of `other`.
@@ -124,10 +158,31 @@ fn continues(later: &Standing, own: &Standing) -> bool {
     let forks = &history::of(later).forks;
     let Some(first) = forks.iter().position(|fork| fork.parent == fork_id(history::of(own))) else { return false };
     let has_kept_keys = forks[first..].iter().all(|fork| fork.parent_end.is_some());
-    let has_no_keys = own.is_catalog_only || (own.revision <= 1 && own.unapplied_write.is_none());
-    later.cluster_id == own.cluster_id
-        && (own.is_catalog_only || own.writes <= forks[first].parent_writes)
-        && (has_no_keys || (has_kept_keys && precedes(own, &forks[first], later)))
+    let has_no_keys = own.revision <= 1 && own.unapplied_write.is_none();
+    let fork = &forks[first];
+    let has_taken_all = || {
+        own.writes <= fork.parent_writes
+            && (has_no_keys || (has_kept_keys && precedes(own, fork, later)))
+            && history::of(own).changes.last().is_none_or(|change| has_taken_change(own, *change, fork, later))
+    };
+    later.cluster_id == own.cluster_id && (own.is_catalog_only || has_taken_all())
+}
+
+/// Whether `fork`, which `later` has, took this change of `own` from its parent.
+fn has_taken_change(own: &Standing, change: LogPosition, fork: &Fork, later: &Standing) -> bool {
+    // Version 0.4.0 records no position for a survivor without keys.
+    let Some(end) = fork.changes_end.or(fork.parent_end) else { return true };
+    if later.cluster_id == own.cluster_id {
+        has_applied_change(own, change, end, later)
+    } else {
+        // A restore has forgotten the terms that would tell more.
+        recency(Some(change)) <= recency(Some(end))
+    }
+}
+
+/// Whether this change of `own` is among the entries that `other` has applied up to `end`.
+fn has_applied_change(own: &Standing, change: LogPosition, end: LogPosition, other: &Standing) -> bool {
+    change.index <= end.index && logs_agree(own, change, change.term, other, end)
 }
 
 /// Whether the last write of `own` is among the entries that `fork`, which `later` has, took from its parent.
@@ -139,13 +194,18 @@ fn precedes(own: &Standing, fork: &Fork, later: &Standing) -> bool {
         return false;
     }
     let last_write = unapplied.unwrap_or_else(|| end_of_applied_writes(own));
+    let last_term = own.unapplied_write.map_or(last_write.term, |write| write.term);
+    logs_agree(own, last_write, last_term, later, end)
+}
+
+/// Whether the log of `own` up to `last_write`, with its leaders up to `last_term`, fits that of `later` up to `end`.
+fn logs_agree(own: &Standing, last_write: LogPosition, last_term: u64, later: &Standing, end: LogPosition) -> bool {
     let mut needed = applied_positions(own);
     needed.retain(|position| position.index <= last_write.index);
     needed.push(last_write);
     let mut taken = applied_positions(later);
     taken.retain(|position| position.index <= end.index);
     taken.push(end);
-    let last_term = own.unapplied_write.map_or(last_write.term, |write| write.term);
     let needed_terms = terms(own).filter(|mark| mark.position.unwrap_or_default().term <= last_term);
     last_write.term <= end.term && !share_a_term_number(needed_terms, later) && !contradict(&needed, &taken)
 }

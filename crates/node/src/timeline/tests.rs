@@ -3,7 +3,7 @@
 use super::course::{Course, Family, Seen, Usage};
 use super::history;
 use super::relation::Relation::{Rival, Same, Successor, Superseded, Unrelated, Winner};
-use super::relation::{has_client_writes, is_contained, lacks_applied, relation};
+use super::relation::{changes_of_its_own, discard_of, has_client_writes, is_contained, lacks_applied, relation};
 use crate::released::timeline::fork_start;
 use quorate_proto::fleet_v1::Activity::{Serving, Waiting, Writing, Yielded};
 use quorate_proto::fleet_v1::{Discard, Fork, ForkCause, History, LogPosition, Stamp, Standing, TermMark};
@@ -12,7 +12,7 @@ use quorate_proto::fleet_v1::{Discard, Fork, ForkCause, History, LogPosition, St
 struct Replica(Standing);
 
 fn empty() -> Replica {
-    Replica(Standing { cluster_id: 1, revision: 1, writes: 1, ..Standing::default() })
+    Replica(Standing { cluster_id: 1, revision: 1, writes: 1, knows_changes: true, ..Standing::default() })
 }
 
 fn original() -> Replica {
@@ -49,6 +49,19 @@ impl Replica {
     fn write(self) -> Self {
         let position = LogPosition { index: self.last().index + 1, ..self.last() };
         Self(Standing { revision: self.0.revision + 1, writes: self.0.writes + 1, ..self.0 }).applied_to(position)
+    }
+
+    /// An entry that no client asked for, such as the move of a replica.
+    fn housekeep(self) -> Self {
+        let position = LogPosition { index: self.last().index + 1, ..self.last() };
+        self.applied_to(position)
+    }
+
+    /// A client changes the catalog.
+    fn change(self) -> Self {
+        self.housekeep().with(|standing| {
+            history::record_change(standing.history.get_or_insert_default(), standing.applied.unwrap());
+        })
     }
 
     fn expire_lease(self) -> Self {
@@ -111,8 +124,60 @@ fn recovered() -> Replica {
 
 /// An operator has chosen it over `original().write()`.
 fn kept() -> Replica {
-    let discard = Discard { cluster_id: 1, fork_id: 0, writes: original().write().0.writes };
+    kept_over(discard_of(&original().write().0))
+}
+
+fn kept_over(discard: Discard) -> Replica {
     recovered().fork_with(8, |fork| fork.discards.push(discard))
+}
+
+#[test]
+fn a_change_outside_the_keys_is_a_write() {
+    let changed = || original().change();
+    let keyless = || empty().elect(1, 11);
+    let without_keys = |survivor: Replica| survivor.fork_with(7, |fork| fork.changes_end = fork.parent_end.take());
+    let seen = discard_of(&changed().0);
+    let catalog_only = changed().with(|standing| standing.is_catalog_only = true);
+    for (case, own, other, expected) in [
+        ("a change past the fork", changed(), recovered(), Rival),
+        ("housekeeping past the fork", changed().housekeep(), changed().fork(7), Successor),
+        ("another entry in its place", changed(), original().elect(2, 12).change().fork(7), Rival),
+        ("a survivor that did not record it", changed(), original().housekeep().fork(7), Successor),
+        ("a keyspace without keys", keyless().change(), keyless().fork(7), Rival),
+        ("a survivor without keys that has it", keyless().change(), without_keys(keyless().change()), Successor),
+        ("one that lacks it", keyless().change(), without_keys(keyless()), Rival),
+        ("a catalog-only member", catalog_only, recovered(), Successor),
+        ("the operator's choice", changed().housekeep(), kept_over(seen), Winner),
+        ("a change after that choice", changed().change(), kept_over(seen), Rival),
+        ("a choice through version 0.4.0", changed(), kept_over(Discard { last_log: None, ..seen }), Winner),
+    ] {
+        assert_eq!(relation(&own.0, &other.0), expected, "{case}");
+    }
+}
+
+#[test]
+fn only_the_changes_since_two_replicas_parted_are_counted() {
+    let shared = || original().change();
+    for (case, own, other, expected) in [
+        ("the original", shared().change().housekeep().change(), shared().fork(7), 2),
+        ("the recovery", shared().fork(7).change(), shared(), 1),
+        ("an unused one", shared().fork(7).housekeep(), shared().write(), 0),
+        ("two survivors", shared().change().fork(7).change(), shared().fork(8), 2),
+        ("a rollback", shared().change(), shared().elect(2, 12).change(), 1),
+    ] {
+        assert_eq!(changes_of_its_own(&own.0, &other.0), expected, "{case}");
+        assert_eq!(has_client_writes(&own.0, &other.0), expected > 0, "{case}");
+    }
+}
+
+#[test]
+fn a_side_with_only_changes_keeps_them_but_yields_to_version_0_4() {
+    let own = original().change().0;
+    for (knows_changes, expected) in [(true, Course::Prevail), (false, Course::StayOut(Yielded))] {
+        let other = Standing { knows_changes, ..recovered().0 };
+        let seen = [&own, &other].map(|standing| Seen { standing, activity: Serving, is_held: false });
+        assert_eq!(Family::new(seen.into()).course(0), expected);
+    }
 }
 
 #[test]

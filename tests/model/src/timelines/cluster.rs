@@ -1,6 +1,6 @@
 //! The state of the model: three machines, and the facts that the properties need.
 
-use super::disk::{Contents, Disk, Payload, Writes, writes_in};
+use super::disk::{Contents, Disk, Payload, Target, Writes, writes_in};
 use super::watcher::{Hold, View};
 
 pub const MEMBERS: usize = 3;
@@ -64,6 +64,7 @@ impl Machine {
 pub struct Budget {
     pub writes: u8,
     pub expiries: u8,
+    pub placements: u8,
     pub elections: u8,
     /// Crashes and election timeouts.
     pub failures: u8,
@@ -103,7 +104,7 @@ impl Cluster {
     pub fn new(budget: Budget) -> Self {
         let mut contents = Contents { entries: Vec::new(), applied_len: 0, unfinished_fork: None };
         contents.push(1, Payload::Blank { nonce: 1 });
-        contents.push(1, Payload::Write(1));
+        contents.push(1, Payload::Write(1, Target::Key));
         contents.apply_all();
         let disk = Disk::new(contents);
         Self {

@@ -16,12 +16,26 @@ pub type Writes = u8;
 /// Far more than the model's clients write.
 const REVISION_BUMP: u64 = 100;
 
+/// What a client writes to.
+#[derive(Clone, Copy, Debug, PartialEq, Hash)]
+pub enum Target {
+    Key,
+    /// Or a role. It counts in `Standing::writes`, but has no revision.
+    User,
+    /// Or the auth switch. Neither counts in `Standing::writes`.
+    Catalog,
+    /// The catalog, on members of 0.4.0, which take the entry for housekeeping.
+    UnrecordedCatalog,
+}
+
 #[derive(Clone, Debug, PartialEq, Hash)]
 pub enum Payload {
     Blank {
         nonce: u64,
     },
-    Write(Writes),
+    Write(Writes, Target),
+    /// The leader has moved a replica, which changes the catalog without a client.
+    Placement,
     /// A lease has expired. Earlier versions do not record that no client asked for this.
     Expiry {
         is_recorded: bool,
@@ -45,7 +59,7 @@ pub struct Entry {
 }
 
 pub fn writes_in(entries: &[Entry]) -> Writes {
-    entries.iter().map(|entry| if let Payload::Write(write) = entry.payload { write } else { 0 }).sum()
+    entries.iter().map(|entry| if let Payload::Write(write, _) = entry.payload { write } else { 0 }).sum()
 }
 
 #[derive(Clone, Debug, PartialEq, Hash)]
@@ -97,7 +111,14 @@ impl Contents {
     }
 
     fn read_standing(&self) -> Standing {
-        let mut standing = Standing { cluster_id: 1, writes: 1, last_log: Some(self.last()), ..Standing::default() };
+        let mut standing = Standing {
+            cluster_id: 1,
+            revision: 1,
+            writes: 1,
+            last_log: Some(self.last()),
+            knows_changes: true,
+            ..Standing::default()
+        };
         let mut history = History::default();
         for entry in self.applied() {
             apply(entry, &mut standing, &mut history);
@@ -108,8 +129,10 @@ impl Contents {
                 Payload::Blank { nonce } => {
                     standing.unapplied_terms.push(TermMark { position, nonce, ..TermMark::default() })
                 }
-                Payload::Write(_) | Payload::Expiry { .. } => standing.unapplied_write = position,
-                Payload::Retirement(_) => {}
+                Payload::Write(_, Target::UnrecordedCatalog) | Payload::Placement => {}
+                Payload::Write(..) | Payload::Expiry { .. } | Payload::Retirement(_) => {
+                    standing.unapplied_write = position
+                }
                 Payload::Fork { .. } => unreachable!("a fork is flushed"),
             }
         }
@@ -118,18 +141,25 @@ impl Contents {
             let fork = Fork { id, parent_end: standing.last_log, parent_writes, start, ..Fork::default() };
             history::push_fork(&mut history, fork);
         }
-        Standing { history: Some(history), revision: standing.writes as i64, ..standing }
+        Standing { history: Some(history), ..standing }
     }
 }
 
 fn apply(entry: &Entry, standing: &mut Standing, history: &mut History) {
     let position = Some(entry.position);
     match &entry.payload {
-        Payload::Write(_) | Payload::Expiry { is_recorded: false } => standing.writes += 1,
+        Payload::Write(_, Target::Key) | Payload::Expiry { is_recorded: false } => add_revisions(1, standing),
+        Payload::Write(_, Target::User) => {
+            standing.writes += 1;
+            history::record_change(history, entry.position);
+        }
+        Payload::Write(_, Target::Catalog) => history::record_change(history, entry.position),
+        Payload::Write(_, Target::UnrecordedCatalog) | Payload::Placement => {}
         Payload::Expiry { is_recorded: true } => write_automatically(1, standing, history),
         Payload::Retirement(member) => {
             let stamp = Stamp { retired_urls: vec![member.to_string()], ..Stamp::default() };
             history::apply_stamp(history, stamp, TermMark::default());
+            history::record_change(history, entry.position);
         }
         Payload::Blank { nonce } => {
             let previous_term = standing.applied.unwrap_or_default().term;
@@ -141,6 +171,7 @@ fn apply(entry: &Entry, standing: &mut Standing, history: &mut History) {
             fork.set_cause(*cause);
             if matches!(cause, ForkCause::Restored | ForkCause::Copied) {
                 history.terms.clear();
+                fork.changes_end = Some(std::mem::take(&mut history.changes).pop().unwrap_or_default());
                 standing.cluster_id = *id;
                 fork.shared_urls.extend((*cause == ForkCause::Restored).then(|| voter.to_string()));
             } else {
@@ -158,6 +189,11 @@ fn apply(entry: &Entry, standing: &mut Standing, history: &mut History) {
 
 fn write_automatically(count: u64, standing: &mut Standing, history: &mut History) {
     history::record_automatic_writes(history, standing.writes, standing.writes + count);
+    add_revisions(count, standing);
+}
+
+fn add_revisions(count: u64, standing: &mut Standing) {
+    standing.revision += count as i64;
     standing.writes += count;
 }
 

@@ -16,11 +16,12 @@
 //! - Machines that start together reach each other while they defer, and the one with the newest log can win.
 //! - Random IDs and nonces do not collide.
 //!
-//! One more follows from the format. `--keep` names the loser by its fork and its number of writes. An older copy of
-//! the loser that takes new writes up to that number thus goes to the trash too, without a second choice.
+//! One more follows from the format. `--keep` names the loser by its fork, its number of writes and the end of
+//! its log. An older copy of the loser that takes new writes up to those thus goes to the trash too, without a second
+//! choice.
 //!
-//! The model also leaves out the catalog, catalog-only members, the archive, the limits on a history's length, and
-//! promotions after a recovery. A watcher sees its peers and acts in one step.
+//! The model also leaves out the adoption of keyspaces, catalog-only members, the archive, the limits on a history's
+//! length, and promotions after a recovery. A watcher sees its peers and acts in one step.
 
 mod cluster;
 mod disk;
@@ -35,6 +36,7 @@ mod watcher;
 
 use crate::check::Checkable;
 use cluster::{ALL, Budget, Cluster, Members, each};
+use disk::Target;
 use operator::Incident;
 use raft::Rules;
 use stateright::{Model, Property};
@@ -44,8 +46,9 @@ static UNUSED: LazyLock<Cluster> = LazyLock::new(|| Cluster::new(Budget::default
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Step {
-    Write,
+    Write(Target),
     ExpireLease,
+    MoveReplica,
     Replicate { to: usize },
     Campaign { voter: usize },
     TimeOut,
@@ -59,6 +62,8 @@ enum Step {
 struct Timelines {
     rules: Rules,
     budget: Budget,
+    /// What clients may write to.
+    targets: &'static [Target],
     /// What the operator may do first, second and so on.
     incidents: Vec<&'static [Incident]>,
     properties: fn() -> Vec<Property<Self>>,
@@ -84,10 +89,13 @@ impl Model for Timelines {
                 each(ALL).filter(|to| *to != me).for_each(|to| add(Step::Replicate { to }));
             }
             if budget.writes > 0 && machine.is_leader && machine.hold.is_none() {
-                add(Step::Write);
+                self.targets.iter().for_each(|target| add(Step::Write(*target)));
             }
             if budget.expiries > 0 && machine.is_leader && machine.hold.is_none() {
                 add(Step::ExpireLease);
+            }
+            if budget.placements > 0 && machine.is_leader && machine.hold.is_none() {
+                add(Step::MoveReplica);
             }
             if budget.elections > 0 {
                 each(ALL).for_each(|voter| add(Step::Campaign { voter }));
@@ -115,7 +123,8 @@ impl Model for Timelines {
         let mut cluster = before.clone();
         let budget = &mut cluster.budget;
         match step {
-            Step::Write => budget.writes -= 1,
+            Step::Write(_) => budget.writes -= 1,
+            Step::MoveReplica => budget.placements -= 1,
             Step::ExpireLease => budget.expiries -= 1,
             Step::Campaign { .. } => budget.elections -= 1,
             Step::TimeOut | Step::Restart | Step::CutPower => budget.failures -= 1,
@@ -125,7 +134,8 @@ impl Model for Timelines {
         }
         let machine = &mut cluster.machines[me];
         match step {
-            Step::Write => cluster.write(me),
+            Step::Write(target) => cluster.write(me, target),
+            Step::MoveReplica => cluster.move_replica(me),
             Step::ExpireLease => cluster.expire_lease(self.rules, me),
             Step::Replicate { to } => cluster.replicate(self.rules, me, to)?,
             Step::Campaign { voter } => cluster.campaign(self.rules, me, voter)?,

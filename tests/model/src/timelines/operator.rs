@@ -6,7 +6,7 @@ use super::raft::Rules;
 use super::watcher::Hold;
 use crate::released::timeline::fork_start;
 use crate::timeline::history::recency;
-use crate::timeline::relation::{Relation, relation};
+use crate::timeline::relation::{Relation, discard_of, relation};
 use quorate_proto::fleet_v1::{Activity, Discard, ForkCause, LogPosition};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -98,7 +98,7 @@ impl Cluster {
                 Relation::Successor | Relation::Winner | Relation::Rival => is_split = true,
                 Relation::Unrelated => return None,
             }
-            let discard = Discard { cluster_id: other.cluster_id, fork_id: disk.fork_id(), writes: other.writes };
+            let discard = discard_of(other);
             if keeps && !discards.contains(&discard) {
                 discards.push(discard);
             }

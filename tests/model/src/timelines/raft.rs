@@ -3,7 +3,7 @@
 //! A request and its response are one step. Each method returns `None` if its step is not possible.
 
 use super::cluster::{Cluster, Machine};
-use super::disk::{Contents, Payload, writes_in};
+use super::disk::{Contents, Payload, Target, writes_in};
 use super::watcher::Hold;
 use crate::released::timeline::is_fenced;
 use crate::timeline::history::recency;
@@ -72,10 +72,14 @@ impl Cluster {
         self.propose(me, Payload::Blank { nonce });
     }
 
-    pub fn write(&mut self, me: usize) {
+    pub fn write(&mut self, me: usize, target: Target) {
         let write = self.facts.proposed + 1;
         self.facts.proposed |= write;
-        self.propose(me, Payload::Write(write));
+        self.propose(me, Payload::Write(write, target));
+    }
+
+    pub fn move_replica(&mut self, me: usize) {
+        self.propose(me, Payload::Placement);
     }
 
     pub fn expire_lease(&mut self, rules: Rules, me: usize) {

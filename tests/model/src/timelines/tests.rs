@@ -1,6 +1,7 @@
 //! The bounds within which the model is checked.
 
 use super::cluster::{ALL, Budget, Cluster};
+use super::disk::Target::{self, Catalog, Key, UnrecordedCatalog, User};
 use super::operator::Incident::{
     self, Drill, DrillOnRetiredMachine, Force, ForkHalfway, Keep, Recover, Restore, SwapAllDisks, SwapDisk,
 };
@@ -20,8 +21,14 @@ const ANYTHING: &[Incident] = &[Force, ForkHalfway, Recover, Keep, SwapDisk, Res
 type Bounds = [u8; 4];
 
 fn model(incidents: &[&'static [Incident]], [writes, elections, failures, copies]: Bounds) -> Timelines {
-    let budget = Budget { writes, expiries: 0, elections, failures, copies, incidents: incidents.len() as u8 };
-    Timelines { rules: Rules::Timelines, budget, incidents: incidents.to_vec(), properties: promises::always }
+    let budget = Budget { writes, elections, failures, copies, incidents: incidents.len() as u8, ..Budget::default() };
+    let incidents = incidents.to_vec();
+    Timelines { rules: Rules::Timelines, budget, targets: &[Key], incidents, properties: promises::always }
+}
+
+/// Clients write to `targets`, and leaders move one replica.
+fn with_targets(targets: &'static [Target], model: Timelines) -> Timelines {
+    Timelines { targets, budget: Budget { placements: 1, ..model.budget }, ..model }
 }
 
 fn with_expiries(expiries: u8, model: Timelines) -> Timelines {
@@ -68,6 +75,18 @@ fn leases_expire_on_both_sides() {
 }
 
 #[test]
+fn clients_change_the_catalog_and_users() {
+    let bounds = [if is_deep() { 2 } else { 1 }, 0, 0, 0];
+    assert_holds(with_targets(&[Catalog, User], model(&[&[Force, Recover]], bounds)));
+}
+
+#[test]
+fn a_change_to_the_catalog_that_counts_as_housekeeping_is_lost() {
+    let broken = with_targets(&[UnrecordedCatalog], model(&[&[Force]], [1, 0, 0, 0]));
+    assert_fails(broken, NOTHING_DESTROYED, "without recording changes");
+}
+
+#[test]
 fn a_drill_on_a_retired_machine() {
     exhaust(&[&[DrillOnRetiredMachine]], [2, 0, 0, 0], [2, 1, 0, 0]);
 }
@@ -95,7 +114,8 @@ fn long_sequences_of_mistakes() {
         &[ANYTHING; 5],
     ];
     for incidents in sequences {
-        with_expiries(2, model(incidents, [4, 4, 2, 2])).assert_holds_on_walks(if is_deep() { 30_000 } else { 1_000 });
+        let model = with_targets(&[Key, User, Catalog], with_expiries(2, model(incidents, [4, 4, 2, 2])));
+        model.assert_holds_on_walks(if is_deep() { 30_000 } else { 1_000 });
     }
 }
 
@@ -107,12 +127,12 @@ fn new_writes_on_an_older_copy_of_a_loser_go_to_the_trash() {
         (2, Step::Operate { incident: Force, reached: alone }),
         (2, Step::CopyDisk),
         (2, Step::Watch { reached: alone }),
-        (2, Step::Write),
+        (2, Step::Write(Key)),
         (0, Step::Operate { incident: Keep, reached: ALL }),
         (2, Step::Operate { incident: SwapDisk, reached: alone }),
         (2, Step::Watch { reached: alone }),
         (2, Step::Campaign { voter: 2 }),
-        (2, Step::Write),
+        (2, Step::Write(Key)),
         (2, Step::Watch { reached: ALL }),
         (0, Step::Replicate { to: 2 }),
     ];

@@ -13,8 +13,8 @@ const STEPS_PER_WALK: usize = 80;
 /// With equal weights, the operator would be done before the first write commits.
 fn weight((_, step): &(usize, Step)) -> u32 {
     match step {
-        Step::Replicate { .. } | Step::Write => 12,
-        Step::Watch { .. } | Step::ExpireLease => 4,
+        Step::Replicate { .. } | Step::Write(_) => 12,
+        Step::Watch { .. } | Step::ExpireLease | Step::MoveReplica => 4,
         Step::Campaign { .. } | Step::CopyDisk => 2,
         Step::TimeOut | Step::Restart | Step::CutPower | Step::Operate { .. } => 1,
     }

@@ -124,13 +124,17 @@ fn describe_split_brain(group: &Group) -> Vec<String> {
 }
 
 /// What a side alone has in the keyspaces that are decided with the first. It may have nothing in that one.
-fn own_writes(others: &[&KeyspaceRecovery], side: &TimelineSide) -> Option<String> {
-    let count = |keyspace: &KeyspaceRecovery| {
-        keyspace.sides.iter().find(|same| same.label() == side.label()).map_or(0, |same| same.own_revisions)
+fn own_writes(others: &[&KeyspaceRecovery], side: &TimelineSide) -> impl Iterator<Item = String> {
+    let line = |what: &str, count_of: fn(&TimelineSide) -> i64| {
+        let count = |keyspace: &KeyspaceRecovery| {
+            keyspace.sides.iter().find(|same| same.label() == side.label()).map_or(0, count_of)
+        };
+        let written: Group = others.iter().copied().filter(|keyspace| count(keyspace) > 0).collect();
+        let total: i64 = written.iter().map(|keyspace| count(keyspace)).sum();
+        (total > 0).then(|| format!("    {what} that only it has in {}: {total}", names(&written)))
     };
-    let written: Group = others.iter().copied().filter(|keyspace| count(keyspace) > 0).collect();
-    let total: i64 = written.iter().map(|keyspace| count(keyspace)).sum();
-    (total > 0).then(|| format!("    revisions that only it has in {}: {total}", names(&written)))
+    let revisions = line("revisions", |side| side.own_revisions);
+    revisions.into_iter().chain(line("changes to users or settings", |side| side.own_changes.into()))
 }
 
 fn cost(group: &Group, kept: &TimelineSide) -> String {
@@ -285,6 +289,7 @@ Summary: 98 of 100 keyspaces can be recovered now. Add `-w json` to see each one
             keyspace.obstacle = "choose".into();
             keyspace.sides = vec![side(&["my n1"], 1_000_000), side(&["n2", "n3"], 3_000_000)];
             keyspace.sides[1].own_revisions = if ["k7", "k8"].contains(&keyspace.name.as_str()) { 5 } else { 0 };
+            keyspace.sides[1].own_changes = (keyspace.name == "k9").into();
             keyspace.sides.rotate_left(keyspace.revision as usize % 2);
         });
         assert_eq!(
@@ -296,6 +301,7 @@ Keyspace default has a split brain
   Side n2, on n2, n3: revision 0 (keys: 0), not serving
     its origin
     revisions that only it has in k7, k8: 10
+    changes to users or settings that only it has in k9: 1
   Split between the same sides, and decided with it: k1, k2, k3, k4, k5 and 94 more
   Choose a side, with the same connection options as now:
     quorate recover --keep 'my n1'  # moves side n2 to the trash, which needs up to 300 MB free on each of its members

@@ -45,6 +45,7 @@ impl Deletions {
         let remembers = self.surveyor.is_newer_than_0_4().await?;
         self.catalog
             .edit(|edit| {
+                edit.mark_requested();
                 let catalog = edit.base;
                 let earlier: Vec<_> = catalog.deleted().filter(|deleted| deleted.record.name == name).collect();
                 if request.purge() && request.cluster_id == 0 && catalog.find(name).is_none() && !earlier.is_empty() {
@@ -129,9 +130,16 @@ impl Deletions {
     }
 
     pub async fn purge_deleted(&self, ids: &[u32]) -> Edited {
+        self.purge_tombstones(ids, true).await
+    }
+
+    async fn purge_tombstones(&self, ids: &[u32], is_requested: bool) -> Edited {
         let remembers = self.surveyor.is_newer_than_0_4().await?;
         self.catalog
             .edit(|edit| {
+                if is_requested {
+                    edit.mark_requested();
+                }
                 let catalog = edit.base;
                 for deleted in ids.iter().filter_map(|id| catalog.get_deleted(*id)) {
                     purge(edit, deleted, remembers);
@@ -147,7 +155,7 @@ impl Deletions {
         let catalog = self.catalog.current()?;
         let expired = self.expiry.lock().observe(&catalog, self.env.wall_clock_ms(), Instant::now());
         if is_leader && !expired.is_empty() {
-            self.purge_deleted(&expired).await?;
+            self.purge_tombstones(&expired, false).await?;
         }
         Ok(())
     }

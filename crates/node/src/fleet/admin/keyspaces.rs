@@ -127,6 +127,7 @@ impl KeyspaceAdmin {
         let survey = self.surveyor.survey_members().await?;
         self.catalog
             .edit(|edit| {
+                edit.mark_requested();
                 if !KeyspaceKind::of_name(&request.name).is_in_catalog() {
                     return update_default(edit, request.settings.unwrap_or_default(), &survey);
                 }

@@ -35,6 +35,7 @@ impl MemberAdmin {
                 if is_draining {
                     check_supported(edit.base, &survey)?;
                 }
+                edit.mark_requested();
                 edit.set_draining(member, is_draining, |id| membership::find(&self.cluster, MemberId::new(id)).is_ok());
                 Ok(())
             })
@@ -66,6 +67,7 @@ impl MemberAdmin {
                 let voters = members.iter().filter(|member| member.voter).count();
                 // The earlier scale-down may have promoted learners without having removed their predecessors yet.
                 let voters_kept = if before.is_empty() { voters.min(VOTERS_KEPT) } else { edit.base.voters_kept() };
+                edit.mark_requested();
                 edit.set_leaving(leaving, voters_kept);
                 Ok(())
             })

@@ -4,8 +4,8 @@ use crate::recovery::picture::View;
 use crate::recovery::plan::{ArchivePlan, first_revision};
 use crate::recovery::steps::survivor::highest;
 use crate::timeline::history::recency;
-use crate::timeline::relation::{Relation, relation};
-use quorate_proto::fleet_v1::{ClusterState, Discard, ForkOrder, Row};
+use crate::timeline::relation::{Relation, discard_of, relation};
+use quorate_proto::fleet_v1::{ClusterState, ForkOrder, Row};
 use quorate_storage::bump_to;
 use std::collections::BTreeMap;
 
@@ -31,8 +31,10 @@ pub(super) fn fork_order<'a>(
     let newest = kept().max_by_key(|view| recency(view.standing.applied))?;
     let mut discards = BTreeMap::new();
     for view in views.iter().filter(|_| ends_split_brain) {
-        let known = discards.entry((view.standing.cluster_id, view.fork_id())).or_insert(0);
-        *known = view.standing.writes.max(*known);
+        let seen = discard_of(&view.standing);
+        let known = discards.entry((seen.cluster_id, seen.fork_id)).or_insert(seen);
+        known.writes = known.writes.max(seen.writes);
+        known.last_log = std::cmp::max_by_key(known.last_log, seen.last_log, |position| recency(*position));
     }
     let votes =
         |view: &&&View| view.raft_members.iter().any(|member| member.voter && member.id.get() == view.member.id);
@@ -45,10 +47,7 @@ pub(super) fn fork_order<'a>(
             now_ms,
         )),
         fetch_id: archive.default_fetch_id,
-        discards: discards
-            .into_iter()
-            .map(|((cluster_id, fork_id), writes)| Discard { cluster_id, fork_id, writes })
-            .collect(),
+        discards: discards.into_values().collect(),
         next_id: views.iter().map(|view| view.catalog.next_id()).max()?,
         newest: Some(ClusterState {
             applied: newest.standing.applied,

@@ -1,12 +1,15 @@
 //! Ordinary events that bring two histories together. None may stop a cluster that clients are using.
 
 use super::incidents::{kill, three_members};
-use super::recovery::{assert_in_trash, out_of_service, recover, recover_all, request, restart, sides_of};
+use super::recovery::{
+    assert_in_trash, keep_side_of, out_of_service, recover, recover_all, request, restart, sides_of,
+};
 use crate::scenarios::fleet::Fleet;
-use crate::scenarios::keyspaces::scripted::{assert_value, holders, put, wait_for_leader_of};
+use crate::scenarios::keyspaces::scripted::{assert_value, holders, put, start, wait_for_leader_of};
 use crate::scenarios::keyspaces::settings;
-use quorate_core::{KeyRange, LeaseId, Put, RangeRequest, Revision};
-use quorate_node::{DEFAULT_KEYSPACE, Node};
+use quorate_core::{AuthCommand, KeyRange, LeaseId, Put, RangeRequest, Revision};
+use quorate_node::{DEFAULT_KEYSPACE, KeyspaceSettings, Node};
+use quorate_proto::quorate_v1::KeyspaceDeleteRequest;
 use std::time::Duration;
 
 const KEYSPACES: [&str; 2] = [DEFAULT_KEYSPACE, "t"];
@@ -87,6 +90,94 @@ fn keep_with_history(fleet: &mut Fleet, machine: usize, keep_history: bool) {
             assert_eq!((read.header.revision, &read.body.kvs[0].value[..]), (kept, &b"old"[..]), "{keyspace}");
         }
     }
+}
+
+/// Cuts m0 off and recovers it, while m1 and m2 go on serving.
+fn recover_a_minority(fleet: &mut Fleet) {
+    fleet.run_for(Duration::from_secs(1));
+    fleet.cluster.partition(&[0]);
+    fleet.run_for(Duration::from_secs(4));
+    recover_all(fleet, 0, Vec::new());
+}
+
+#[track_caller]
+fn change_auth(fleet: &mut Fleet, machine: usize, command: AuthCommand) {
+    fleet.cluster.call(machine, |node| async move { node.auth_change(command).await }).unwrap();
+}
+
+/// Heals the network. The majority has to serve, and the plan has to show `count` changes for it alone.
+#[track_caller]
+fn assert_majority_prevails_with_changes(fleet: &mut Fleet, count: u32) {
+    fleet.cluster.partition(&[]);
+    fleet.run_for(CONTACT);
+    assert_eq!(out_of_service(fleet), [0]);
+    let plan = recover(fleet, 1, request(Vec::new(), true)).unwrap();
+    let sides = &plan.keyspaces[0].sides;
+    let [minority, majority] = ["m0", "m1"].map(|name| sides.iter().find(|side| side.members[0] == name).unwrap());
+    assert_eq!([minority.own_changes, majority.own_changes], [0, count], "{plan:#?}");
+    assert!(majority.description.contains(&format!("users or settings that only it has: {count}")), "{plan:#?}");
+}
+
+#[test]
+fn a_healed_split_undoes_neither_a_protection_nor_a_purge() {
+    let mut fleet = three_members();
+    fleet.create_keyspace("leaver", settings(3, ""));
+    fleet.wait_healthy();
+    recover_a_minority(&mut fleet);
+    let mut protect = KeyspaceSettings::default();
+    protect.protect = Some(true);
+    fleet.cluster.call(1, |node| async move { node.update_keyspace("t", protect).await }).unwrap();
+    let mut purge = KeyspaceDeleteRequest::default();
+    purge.name = "leaver".into();
+    purge.purge = Some(true);
+    fleet.cluster.call(1, |node| async move { node.delete_keyspace_with(purge).await }).unwrap();
+    assert_majority_prevails_with_changes(&mut fleet, 2);
+
+    keep_side_of(&mut fleet, 1, "m1");
+    fleet.wait_voters(&[0, 1, 2]);
+    fleet.wait_healthy();
+    assert!(call_via(&mut fleet, 0, "t", |replica| async move { replica.keyspace_settings().protect() }));
+    assert_eq!(holders(&fleet, "leaver"), [0; 0]);
+}
+
+#[test]
+fn a_healed_split_does_not_turn_authentication_off() {
+    let mut fleet = three_members();
+    change_auth(&mut fleet, 1, AuthCommand::UserAdd { user: "root".into(), password: None });
+    change_auth(&mut fleet, 1, AuthCommand::UserGrantRole { user: "root".into(), role: "root".into() });
+    recover_a_minority(&mut fleet);
+    change_auth(&mut fleet, 1, AuthCommand::Enable);
+    assert_majority_prevails_with_changes(&mut fleet, 1);
+}
+
+#[test]
+fn the_plan_shows_a_deleted_user_and_the_operator_can_give_that_up() {
+    let mut fleet = three_members();
+    change_auth(&mut fleet, 1, AuthCommand::UserAdd { user: "leaver".into(), password: None });
+    recover_a_minority(&mut fleet);
+    change_auth(&mut fleet, 1, AuthCommand::UserDelete { user: "leaver".into() });
+    assert_majority_prevails_with_changes(&mut fleet, 1);
+
+    keep_side_of(&mut fleet, 1, "m0");
+    fleet.wait_voters(&[0, 1, 2]);
+    fleet.wait_healthy();
+    assert!(fleet.nodes().iter().all(|(_, node)| node.auth().user("leaver").is_some()));
+}
+
+#[test]
+fn a_side_that_has_only_expired_a_deleted_keyspace_follows_a_recovery() {
+    const RETENTION: Duration = Duration::from_secs(15);
+    let mut fleet = start("abc", 3, |config| config.options.trash_retention = Some(RETENTION));
+    fleet.create_keyspace("t", settings(3, ""));
+    fleet.wait_healthy();
+    fleet.cluster.call(1, |node| async move { node.delete_keyspace("t").await }).unwrap();
+    recover_a_minority(&mut fleet);
+    let deleted = |fleet: &mut Fleet| fleet.cluster.call(1, |node| async move { node.trash().await }).unwrap().entries;
+    assert_ne!(deleted(&mut fleet), []);
+    fleet.eventually(|fleet| deleted(fleet).is_empty().then_some(()).ok_or("t has not expired".into()));
+    fleet.cluster.partition(&[]);
+    fleet.run_for(CONTACT);
+    assert_eq!(out_of_service(&fleet), [0; 0]);
 }
 
 #[test]
