@@ -5,8 +5,8 @@ use super::recovery::{
     assert_in_trash, keep_side_of, out_of_service, recover, recover_all, request, restart, sides_of,
 };
 use crate::scenarios::fleet::Fleet;
-use crate::scenarios::keyspaces::scripted::{assert_value, holders, put, start, wait_for_leader_of};
-use crate::scenarios::keyspaces::settings;
+use crate::scenarios::keyspaces::scripted::{assert_value, holders, put, wait_for_leader_of};
+use crate::scenarios::keyspaces::{new_fleet, settings};
 use quorate_core::{AuthCommand, KeyRange, LeaseId, Put, RangeRequest, Revision};
 use quorate_node::{DEFAULT_KEYSPACE, KeyspaceSettings, Node};
 use quorate_proto::quorate_v1::KeyspaceDeleteRequest;
@@ -161,13 +161,17 @@ fn the_plan_shows_a_deleted_user_and_the_operator_can_give_that_up() {
     keep_side_of(&mut fleet, 1, "m0");
     fleet.wait_voters(&[0, 1, 2]);
     fleet.wait_healthy();
-    assert!(fleet.nodes().iter().all(|(_, node)| node.auth().user("leaver").is_some()));
+    assert!(fleet.nodes().iter().all(|(_, node)| node.auth().users().contains_key("leaver")));
 }
 
 #[test]
 fn a_side_that_has_only_expired_a_deleted_keyspace_follows_a_recovery() {
     const RETENTION: Duration = Duration::from_secs(15);
-    let mut fleet = start("abc", 3, |config| config.options.trash_retention = Some(RETENTION));
+    let mut fleet = new_fleet("abc", 3, 1);
+    fleet.cluster.machines.iter_mut().for_each(|machine| machine.options.trash_retention = Some(RETENTION));
+    fleet.set_dns(&[0, 1, 2], &[0, 1, 2]);
+    fleet.boot(&[0, 1, 2]);
+    fleet.wait_formed(3);
     fleet.create_keyspace("t", settings(3, ""));
     fleet.wait_healthy();
     fleet.cluster.call(1, |node| async move { node.delete_keyspace("t").await }).unwrap();
