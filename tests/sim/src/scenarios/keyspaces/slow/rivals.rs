@@ -176,7 +176,8 @@ fn a_side_that_has_only_expired_a_deleted_keyspace_follows_a_recovery() {
     fleet.wait_healthy();
     fleet.cluster.call(1, |node| async move { node.delete_keyspace("t").await }).unwrap();
     recover_a_minority(&mut fleet);
-    let deleted = |fleet: &mut Fleet| fleet.cluster.call(1, |node| async move { node.trash().await }).unwrap().entries;
+    let deleted =
+        |fleet: &mut Fleet| fleet.cluster.call(1, |node| async move { node.trash().await }).unwrap().deleted_keyspaces;
     assert_ne!(deleted(&mut fleet), []);
     fleet.eventually(|fleet| deleted(fleet).is_empty().then_some(()).ok_or("t has not expired".into()));
     fleet.cluster.partition(&[]);
