@@ -43,17 +43,15 @@ pub async fn assert_receipts(client: &Client) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn receipts_wait_for_every_members_support_and_survive_restarts() {
+async fn receipts_begin_with_the_first_tagged_write_and_survive_restarts() {
     let Some(mut cluster) = Cluster::start(ClusterSpec::new(3)).await.filter(Cluster::is_quorate) else { return };
     let client = connect(&cluster, 0).await;
     let update = async || client.db().update_json("n", |old| old.unwrap_or(0) + 1).await.expect("an update");
     assert!(cluster.terminate(2).await.success());
-    assert_eq!((update().await, settle(&client, 0).await), (1, None));
+    assert_eq!(settle(&client, 0).await, None);
+    assert_eq!((update().await, settle(&client, 0).await), (1, Some(false)), "a member that is down delays nothing");
     cluster.restart(2);
     cluster.wait_serving().await;
-    while settle(&client, 0).await.is_none() {
-        update().await;
-    }
     leave_receipts(&client).await;
 
     // The first then reads them from its engine, and the others from their logs.

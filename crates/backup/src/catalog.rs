@@ -7,9 +7,10 @@
 use crate::Location;
 use crate::error::Result;
 use crate::format::{
-    Base, CopyFork, Fork, Founder, Head, Home, Member, Name, Origin, Pack, Retired, Segment, TimelineId, unseal,
+    Base, CopyFork, Fork, Founder, Head, Home, Member, Name, Origin, Pack, Retired, Segment, TimelineId,
+    unrecorded_recovery, unseal,
 };
-use crate::{released, times};
+use crate::times;
 use quorate_core::Revision;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -117,7 +118,7 @@ pub(crate) fn branch(origin: Option<Origin>) -> u64 {
 /// A timeline with an origin holds one history of each keyspace, so this is the order of the log: a recovery continues
 /// above every earlier index, and a leader whose log contradicts the archive moves to a new timeline.
 pub(crate) fn point_order(origin: Option<Origin>, next_index: u64, revision: Revision) -> (u64, Revision) {
-    if origin.is_some() { (next_index, revision) } else { released::rank(next_index, revision) }
+    if origin.is_some() { (next_index, revision) } else { unrecorded_recovery::rank(next_index, revision) }
 }
 
 pub(crate) async fn newest_head(location: &Location, timeline: TimelineId) -> Result<Option<Head>> {

@@ -28,7 +28,6 @@ mod error;
 mod format;
 mod options;
 mod placement;
-mod released;
 mod restore_time;
 mod shared;
 mod store;

@@ -16,7 +16,6 @@
 mod page;
 mod plan;
 mod read;
-mod released;
 #[cfg(test)]
 mod tests;
 mod write;
@@ -24,6 +23,4 @@ mod write;
 pub use page::PAGE_BYTES;
 pub use plan::{BucketPlan, Plan};
 pub use read::{Bucket, Cursor, Database, Leaf, ReadError, Source};
-#[allow(deprecated)]
-pub use released::PlanBroken;
 pub use write::{PlanMismatch, Writer};

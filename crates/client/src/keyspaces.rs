@@ -8,7 +8,7 @@ use quorate_proto::quorate_v1::{
 };
 
 use crate::selection::Selection;
-use crate::{Client, Code, Error};
+use crate::{Client, Error};
 
 /// How long a server waits for a new keyspace to serve requests.
 const CREATION_WAIT: Duration = Duration::from_secs(20);
@@ -160,14 +160,11 @@ impl Client {
         if root_password == Some("") {
             return Err(Error::InvalidArgument("the root password is empty".into()));
         }
-        let wants_protection = options.settings.protect();
         let mut request = KeyspaceCreateRequest::default();
         request.name = name.to_owned();
         request.settings = Some(options.settings);
         request.root_password = root_password.unwrap_or_default().to_owned();
-        let response = self.with_timeout(self.timeout + CREATION_WAIT).keyspaces().keyspace_create(request).await?;
-        check_protection(wants_protection, response.keyspace.as_ref())?;
-        Ok(response)
+        self.with_timeout(self.timeout + CREATION_WAIT).keyspaces().keyspace_create(request).await
     }
 
     /// Changes the settings that `options` sets. Replicas move afterwards, in the background.
@@ -179,13 +176,10 @@ impl Client {
     /// [`Error::Rejected`] if the keyspace does not exist or a setting is invalid. Otherwise as for
     /// [`put`](Client::put).
     pub async fn keyspace_update(&self, name: &str, options: KeyspaceOptions) -> Result<KeyspaceStatus, Error> {
-        let wants_protection = options.settings.protect();
         let mut request = KeyspaceUpdateRequest::default();
         request.name = name.to_owned();
         request.settings = Some(options.settings);
-        let keyspace = self.keyspaces().keyspace_update(request).await?.keyspace;
-        check_protection(wants_protection, keyspace.as_ref())?;
-        Ok(keyspace.unwrap_or_default())
+        Ok(self.keyspaces().keyspace_update(request).await?.keyspace.unwrap_or_default())
     }
 
     /// Moves a keyspace to the trash, from where [`keyspace_undelete`](Client::keyspace_undelete) brings it back.
@@ -255,14 +249,4 @@ impl Client {
         request.cancel = true;
         self.keyspaces().member_drain(request).await.map(drop)
     }
-}
-
-/// An older server ignores the setting, which the caller must not then rely on.
-fn check_protection(is_wanted: bool, keyspace: Option<&KeyspaceStatus>) -> Result<(), Error> {
-    let settings = keyspace.and_then(|keyspace| keyspace.settings.as_ref());
-    if !is_wanted || settings.is_some_and(KeyspaceSettings::protect) {
-        return Ok(());
-    }
-    let message = "the keyspace has its other settings, but is not protected; upgrade all members and update it again";
-    Err(Error::Rejected { code: Code::FailedPrecondition, message: message.into() })
 }

@@ -19,7 +19,7 @@
 //! Use [`Db`] for data: keys, typed values, transactions, watches, locks and elections. An embedded node returns the
 //! same type. The other ways to read and write have narrower purposes:
 //!
-//! - [`Client`] administers the cluster. Its data methods are for programs that were written before `Db`.
+//! - [`Client`] administers the cluster. Its data methods expose etcd's own options and responses.
 //! - [`store::Store`] is the trait under `Db`, and adds explicit leases and compaction.
 //! - [`raw`] has every RPC with its protobuf messages, for an option that `Db` lacks.
 //!

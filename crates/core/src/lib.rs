@@ -29,7 +29,6 @@ mod key_copier;
 mod lease;
 mod overlay;
 mod range;
-mod released;
 mod reply;
 #[doc(hidden)]
 pub mod request_id;

@@ -75,7 +75,7 @@ impl Tag {
     }
 }
 
-/// The command after which tags take effect. Propose it only if all members support it.
+/// The command after which tags take effect.
 ///
 /// No client can send it, because its key is empty. It has an encoding of its own, so an older version stops at its log
 /// entry, and does not go on to apply requests that the others skip.

@@ -19,11 +19,7 @@
 //! `Db` is the data: keys, typed values, transactions, watches, mirrors and locks. The remote client returns the same
 //! type, so code that uses it runs both ways.
 //!
-//! The other ways to read and write have narrower purposes:
-//!
-//! - [`Keyspace`], with the options in [`kv`], is for a build without the `store` feature, which has no `Db`.
-//! - `Node`'s own data methods are for programs that were written before `Db`. They reach only the default keyspace,
-//!   and never forward a call.
+//! A build without the `store` feature has no `Db`, and uses [`Keyspace`] with the options in [`kv`] instead.
 //!
 //! # Data paths
 //!
@@ -52,7 +48,6 @@ mod peer;
 mod raft;
 mod reconcile;
 mod recovery;
-mod released;
 mod replica;
 mod snapshot;
 mod timeline;
@@ -104,9 +99,6 @@ pub use quorate_proto::quorate_v1::{
 };
 pub use quorate_storage::engine::is_panic_guarded as is_engine_panic;
 pub use quorate_storage::{HashKv, REVISION_BUMP, bump_amount, bump_to};
-#[allow(deprecated)]
-pub use released::names::Answer;
-pub use released::snapshot::SNAPSHOT_MAGIC;
 pub use replica::Work;
 pub use snapshot::restore::{
     Defragmented, Restore, RestorePurpose, Restored, claim, data_dir_id, defragment, defragment_with, import_etcd,
@@ -115,7 +107,7 @@ pub use snapshot::restore::{
 #[doc(hidden)]
 pub use snapshot::snapshot_header;
 pub use snapshot::{
-    EtcdRestoreLog, HashedSnapshot, ReplicaSnapshot, SNAPSHOT_CONTEXT, SnapshotReader, SnapshotStatus,
+    EtcdRestoreLog, HashedSnapshot, ReplicaSnapshot, SNAPSHOT_CONTEXT, SNAPSHOT_MAGIC, SnapshotReader, SnapshotStatus,
     check_etcd_database, etcd_members, snapshot_status, snapshot_status_with,
 };
 

@@ -579,7 +579,7 @@ pub struct Replica {
 pub struct Request {
     #[prost(
         oneof = "request::Kind",
-        tags = "1, 20, 2, 7, 8, 9, 12, 13, 14, 3, 4, 5, 6, 10, 11, 15, 16"
+        tags = "1, 20, 2, 7, 8, 12, 13, 14, 3, 4, 5, 6, 10, 11, 15, 16"
     )]
     pub kind: ::core::option::Option<request::Kind>,
 }
@@ -601,9 +601,6 @@ pub mod request {
         /// Commits a new entry in the default keyspace, and returns its index.
         #[prost(message, tag = "8")]
         Barrier(super::Empty),
-        /// From a member that forces a new cluster.
-        #[prost(message, tag = "9")]
-        ClusterState(super::Empty),
         #[prost(message, tag = "12")]
         Pulse(super::Pulse),
         #[prost(message, tag = "13")]
@@ -656,17 +653,12 @@ pub struct Response {
     pub report: ::core::option::Option<MemberReport>,
     #[prost(message, optional, tag = "4")]
     pub upload: ::core::option::Option<UploadState>,
-    #[prost(message, optional, tag = "5")]
-    pub cluster_state: ::core::option::Option<ClusterState>,
     #[prost(message, optional, tag = "6")]
     pub recovery: ::core::option::Option<crate::quorate_v1::KeyspaceRecoverResponse>,
-    /// For each group of a pulse, whether the receiver's replica is in that state.
-    #[prost(bool, repeated, tag = "7")]
-    pub accepted: ::prost::alloc::vec::Vec<bool>,
     /// Missing if the member is starting or stopping.
     #[prost(message, optional, boxed, tag = "8")]
     pub call: ::core::option::Option<::prost::alloc::boxed::Box<CallReply>>,
-    /// For each group of a pulse. An earlier version sends only `accepted`.
+    /// For each group of a pulse.
     #[prost(enumeration = "PulseAnswer", repeated, tag = "9")]
     pub answers: ::prost::alloc::vec::Vec<i32>,
     #[prost(message, optional, tag = "10")]

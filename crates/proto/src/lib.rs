@@ -63,10 +63,6 @@ generated!(
     quorate_v1
 );
 generated!(
-    /// The peer protocol between members, without the optional fields that were added after 0.1.0.
-    peer_v1
-);
-generated!(
     /// The peer protocol between members. Internal: these types may gain fields in any release.
     #[doc(hidden)]
     peer

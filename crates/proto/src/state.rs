@@ -1,6 +1,6 @@
 //! Types for the states that the API sends as text. Only this module knows their spellings.
 
-use crate::quorate_v1::{KeyspaceStatus, ReplicaStatus, TimelineSide};
+use crate::quorate_v1::{KeyspaceStatus, ReplicaStatus};
 
 /// How the error begins with which a member refuses clients because its cluster has started empty in place of another.
 pub const REPLACES_LOST_CLUSTER: &str = "quorate: this cluster is empty, and its backup holds an earlier one";
@@ -116,14 +116,6 @@ impl ReplicaStatus {
     /// Whether it responds, whatever its role.
     pub fn is_running(&self) -> bool {
         matches!(self.role(), ReplicaRole::Leader | ReplicaRole::Follower | ReplicaRole::Learner)
-    }
-}
-
-#[doc(hidden)]
-impl TimelineSide {
-    /// Its name, or its ID if it comes from version 0.3.0.
-    pub fn label(&self) -> &str {
-        if self.name.is_empty() { &self.timeline } else { &self.name }
     }
 }
 

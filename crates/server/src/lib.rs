@@ -16,7 +16,6 @@ mod http;
 mod os;
 mod process;
 pub mod proxy;
-mod released;
 mod request;
 mod telemetry;
 mod transport;

@@ -31,7 +31,6 @@ mod low_priority;
 mod maintenance;
 mod open;
 mod receipts;
-mod released;
 mod rows;
 mod snapshot;
 mod store;
@@ -55,7 +54,6 @@ pub use gaps::Gaps;
 pub use hash::{HashKv, Hasher};
 pub use low_priority::with_low_priority;
 pub use maintenance::{Progress, WriteBackReport};
-pub use released::{DrainReport, Scrubbed};
 pub use snapshot::{
     ExportPosition, Exporter, Installer, NewCluster, REVISION_BUMP, SnapshotMeta, bump_amount, bump_to,
 };

@@ -21,7 +21,6 @@ pub mod pki;
 mod platform;
 mod policy;
 #[cfg(any(test, feature = "testing"))]
-mod released;
 mod reload;
 mod revocable;
 mod self_check;

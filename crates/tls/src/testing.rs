@@ -9,8 +9,6 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-pub use crate::released::Authority;
-
 /// A test CA.
 pub struct Ca {
     certificate: Issued,

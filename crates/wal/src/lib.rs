@@ -115,7 +115,6 @@ mod options;
 mod prepare;
 mod queue;
 mod recover;
-mod released;
 mod segment;
 mod shared;
 mod staged;

@@ -3,15 +3,18 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, bail};
 
-use crate::cargo::{PROGRAMS, cargo, product_crates, target_dir, workspace_root};
+use crate::cargo::{cargo, target_dir, workspace_root};
 use crate::rustdoc::{self, json};
 use crate::step::{Steps, capture, exec};
-use crate::{dependency_cache, test, tools};
+use crate::{api_breaks, dependency_cache, test, tools};
 
 /// The commit of the latest release, 0.4.0. An upgrade from an earlier one goes through it.
 const LATEST_RELEASE: &str = "bde5180b";
+
+/// The crates that users depend on. The others change freely.
+const USER_CRATES: [&str; 5] = ["quorate-admin", "quorate-backup", "quorate-client", "quorate-node", "quorate-server"];
 
 /// The model checker turns this on in the current build, whose dependencies a baseline reuses.
 const SHARED_FEATURES: [&str; 2] = ["--features", "serde/rc"];
@@ -45,23 +48,20 @@ pub fn upgrade(args: &[String]) -> Result<()> {
     )
 }
 
-/// Checks that no product crate has broken the public Rust API of the baseline.
+/// Checks that the [`USER_CRATES`] keep the baseline's public API, apart from the [accepted breaks](api_breaks).
 pub fn api(args: &[String]) -> Result<()> {
     let baseline = Baseline::select(args)?;
     let checker = tools::fetch_api_checker()?;
     // First, so that the baseline can reuse its dependencies.
     rustdoc::check()?;
     baseline.document()?;
-    let mut libraries = product_crates()?;
-    libraries.retain(|name| !PROGRAMS.contains(&name.as_str()) && json(&baseline.target(), name).is_file());
-    ensure!(!libraries.is_empty(), "rustdoc wrote no JSON for {}", baseline.revision);
     let mut steps = Steps::default();
-    for name in libraries {
+    for name in USER_CRATES {
         let mut check = Command::new(&checker);
         check.args(["semver-checks", "--release-type", "minor"]);
-        check.arg("--baseline-rustdoc").arg(json(&baseline.target(), &name));
-        check.arg("--current-rustdoc").arg(json(&target_dir(), &name));
-        steps.run(&format!("{name} against {}", baseline.revision), || exec(&mut check));
+        check.arg("--baseline-rustdoc").arg(json(&baseline.target(), name));
+        check.arg("--current-rustdoc").arg(json(&target_dir(), name));
+        steps.run(&format!("{name} against {}", baseline.revision), || api_breaks::check(name, &mut check));
     }
     steps.finish()
 }

@@ -3,6 +3,7 @@
 //! Every repository check is a command here, so developers and CI run the same thing. xtask depends on no other
 //! workspace crate, so it builds in seconds and still runs when they do not compile.
 
+mod api_breaks;
 mod apt;
 mod architecture;
 mod audit;

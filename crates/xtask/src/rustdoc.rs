@@ -16,8 +16,7 @@ RUSTC_BOOTSTRAP=1 rustdoc "$@" || exit
 [ -z "$CARGO_CRATE_NAME" ] || { mkdir -p "$DOC_DIR/$CARGO_CRATE_NAME" && touch "$DOC_DIR/$CARGO_CRATE_NAME/index.html"; }
 "#;
 
-const FLAGS: &str = "-Zunstable-options --output-format=json --document-private-items --document-hidden-items \
-                     --cfg=api_check";
+const FLAGS: &str = "-Zunstable-options --output-format=json --document-private-items --document-hidden-items";
 
 /// Documents this workspace, and fails on any warning.
 pub fn check() -> Result<()> {

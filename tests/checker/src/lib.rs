@@ -11,4 +11,3 @@
 pub mod history;
 pub mod real_time;
 pub mod register;
-mod released;

@@ -5,9 +5,6 @@
 
 use std::time::Duration;
 
-#[allow(deprecated)]
-pub use crate::released::{Late, Place};
-
 /// The timing and revisions of one call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Call {

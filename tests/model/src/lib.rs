@@ -4,12 +4,6 @@
 
 #[cfg(test)]
 mod check;
-/// The part of the product's `released` that `timeline` uses.
-#[cfg(test)]
-#[path = "../../../crates/node/src/released"]
-mod released {
-    pub(crate) mod timeline;
-}
 #[cfg(test)]
 mod shortcuts;
 /// The product's own source, so that the model cannot drift from it.

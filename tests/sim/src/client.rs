@@ -144,7 +144,8 @@ impl Rpc {
             Some(grpc) => grpc.grant(member, lease, ttl_seconds).await,
             None => {
                 let id = LeaseId::new(lease);
-                let grant = self.call(member, move |node| async move { node.lease_grant(id, ttl_seconds).await });
+                let grant =
+                    self.call(member, move |node| async move { node.local().lease_grant(id, ttl_seconds).await });
                 grant.await.and_then(Result::ok).map(|response| response.body.1)
             }
         };
@@ -171,9 +172,9 @@ impl Rpc {
     /// Runs on the member, so it sees the outcome even if the client has given up.
     async fn renew_on(self, node: Node, lease: i64) -> Option<i64> {
         let arrival = self.clock.world_now();
-        let leadership = || node.leads().then(|| node.header().raft_term);
+        let leadership = || node.leads().then(|| node.local().header().raft_term);
         let before = leadership();
-        let ttl_seconds = node.lease_keep_alive(LeaseId::new(lease)).await.ok()?.body;
+        let ttl_seconds = node.local().lease_keep_alive(LeaseId::new(lease)).await.ok()?.body;
         if ttl_seconds == 0 && before.is_some() && before == leadership() {
             self.history.lock().refusals.push(Refusal { lease, arrival, wait_max: node.config().election_timeout });
         }
@@ -206,28 +207,33 @@ pub async fn perform(node: Node, op: Op) -> Outcome {
     let result = match op {
         Op::Put { key, value, lease } => {
             let put = Put { key: key.into(), value: value.into(), lease: LeaseId::new(lease), ..Put::default() };
-            node.put(put).await.map(|response| done(response.header.revision, 0))
+            node.local().execute(Txn::of(CoreOp::Put(put))).await.map(|response| done(response.header.revision, 0))
         }
         Op::Delete { span } => {
             let delete = DeleteRange { range: range_of(&span), prev_kv: false };
-            node.delete_range(delete).await.map(|response| done(response.header.revision, response.body.0))
+            node.local().execute(Txn::of(CoreOp::DeleteRange(delete))).await.map(|response| {
+                let [OpReply::DeleteRange { deleted, .. }] = response.body.responses[..] else {
+                    panic!("not the reply to a deletion: {:?}", response.body)
+                };
+                done(response.header.revision, deleted)
+            })
         }
         Op::Get { span, serializable, revision } => {
             let request =
                 RangeRequest { serializable, revision: Revision::new(revision), ..RangeRequest::new(range_of(&span)) };
-            node.range(request).await.map(|response| Outcome::Read {
+            node.local().range(request).await.map(|response| Outcome::Read {
                 revision: response.header.revision.get(),
                 kvs: response.body.kvs.iter().map(key_state).collect(),
             })
         }
-        Op::Swap { parts } => node.txn(swap(&parts)).await.map(|response| {
+        Op::Swap { parts } => node.local().execute(swap(&parts)).await.map(|response| {
             let revision = response.header.revision;
             if response.body.succeeded { done(revision, 0) } else { read(revision, response.body.responses) }
         }),
         Op::Revoke { lease } => {
-            node.lease_revoke(LeaseId::new(lease)).await.map(|response| done(response.header.revision, 0))
+            node.local().lease_revoke(LeaseId::new(lease)).await.map(|response| done(response.header.revision, 0))
         }
-        Op::Txn(transaction) => node.txn(txn(&transaction)).await.map(|response| Outcome::Txn {
+        Op::Txn(transaction) => node.local().execute(txn(&transaction)).await.map(|response| Outcome::Txn {
             revision: response.header.revision.get(),
             succeeded: response.body.succeeded,
             responses: response.body.responses.iter().map(step_response).collect(),
@@ -235,7 +241,7 @@ pub async fn perform(node: Node, op: Op) -> Outcome {
         Op::Page { span, limit, revision, count_only } => {
             let revision = Revision::new(revision);
             let request = RangeRequest { limit, revision, count_only, ..RangeRequest::new(range_of(&span)) };
-            node.range(request).await.map(|response| Outcome::Page {
+            node.local().range(request).await.map(|response| Outcome::Page {
                 revision: response.header.revision.get(),
                 kvs: response.body.kvs.iter().map(key_state).collect(),
                 more: response.body.more,
@@ -244,6 +250,7 @@ pub async fn perform(node: Node, op: Op) -> Outcome {
         }
         // Half of the compactions are physical.
         Op::Compact { revision } => node
+            .local()
             .compact(Revision::new(revision), revision % 2 == 0)
             .await
             .map(|response| done(response.header.revision, 0)),
@@ -259,7 +266,7 @@ const SMALL_CHUNKS_MAX: u32 = 8;
 /// # Errors
 /// The node rejected the read midway for a reason other than compaction.
 pub async fn read_in_chunks(node: Node, span: Span, keys_max: usize, pause: Duration) -> Result<Outcome, String> {
-    let mut reader = match node.range_chunks(RangeRequest::new(range_of(&span))).await {
+    let mut reader = match node.local().range_chunks(RangeRequest::new(range_of(&span))).await {
         Ok(reader) => reader,
         Err(error) => return Ok(outcome_of(&error)),
     };

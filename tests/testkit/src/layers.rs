@@ -11,40 +11,25 @@ use crate::source_paths::{SourcePath, paths_in};
 /// Below the first layer, a re-export of the crate root must be listed too, so that it cannot hide a dependency. Tests
 /// may import anything.
 ///
-/// `released` is not a layer. A file in that folder counts as a part of the layer that it is named after. The former
-/// names of public items, in `released.rs` or `released/names.rs`, are not checked.
-///
 /// # Panics
 /// If an import points upwards, or a module is missing from `layers`.
 pub fn assert_layers(src: &str, layers: &[&str]) {
     let mut violations = Vec::new();
     for file in source_files(src.into()) {
         let module = module_of(file.strip_prefix(src).unwrap());
-        let Some(layer) = layer_of(&module).filter(|layer| *layer != "layers" && *layer != layers[0]) else { continue };
-        let rank = layers.iter().position(|listed| *listed == layer);
+        let Some(layer) = module.first().filter(|layer| *layer != "layers" && *layer != layers[0]) else { continue };
+        let rank = layers.iter().position(|listed| listed == layer);
         let allowed = &layers[rank.unwrap_or_else(|| panic!("add `{layer}` to the layers"))..];
         for path in read_paths(&file) {
-            let from_root = match path.segments[0].as_str() {
-                "crate" => &path.segments[1..],
-                // After `use crate::released`.
-                "released" => &path.segments[..],
-                _ => continue,
-            };
-            if layer_of(from_root).is_some_and(|used| !allowed.contains(&used)) {
+            if let [root, used, ..] = &path.segments[..]
+                && root == "crate"
+                && !allowed.contains(&used.as_str())
+            {
                 violations.push(format!("{} uses {}", file.display(), path.segments.join("::")));
             }
         }
     }
     assert!(violations.is_empty(), "imports must name a lower layer:\n{}", violations.join("\n"));
-}
-
-/// The layer that a path from the crate root leads into, if any.
-fn layer_of(path: &[String]) -> Option<&str> {
-    let mut names = path.iter().map(String::as_str);
-    match names.next()? {
-        "released" => names.next().filter(|name| *name != "names"),
-        layer => Some(layer),
-    }
 }
 
 /// Asserts that the modules directly in `folder` do not import each other in a cycle. `folder` is relative to `src`,
@@ -184,11 +169,10 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "released/low.rs uses crate::released::high::B")]
-    fn released_code_belongs_to_the_layer_that_it_serves() {
+    #[should_panic(expected = "low.rs uses crate::high::B")]
+    fn an_import_from_a_higher_layer_fails() {
         let src = tempfile::tempdir().unwrap();
-        fs::create_dir(src.path().join("released")).unwrap();
-        fs::write(src.path().join("released/low.rs"), "use crate::{low::A, released::high::B};").unwrap();
+        fs::write(src.path().join("low.rs"), "use crate::{low::A, high::B};").unwrap();
         assert_layers(src.path().to_str().unwrap(), &["high", "low"]);
     }
 

@@ -10,8 +10,7 @@ use super::expected::Expected;
 use super::origin::{self, Parent};
 use crate::catalog::{self, list, members, timelines};
 use crate::error::Result;
-use crate::format::{Cause, Head, Origin, Segment, TimelineId};
-use crate::released;
+use crate::format::{Cause, Head, Origin, Segment, TimelineId, unrecorded_recovery};
 use quorate_node::archive::ArchiveSource;
 use std::collections::BTreeSet;
 
@@ -112,7 +111,7 @@ pub(super) async fn find_tail(context: &Context) -> Result<Tail> {
 pub(super) async fn find_break(context: &Context, segment: &Segment) -> Result<Option<Cause>> {
     let source = &context.source;
     // Everything in the archive is committed, so after this the member has applied all of it.
-    context.node.catch_up().await?;
+    context.node.local().catch_up().await?;
     let hash = context.hash_before(segment.next).await?;
     if hash == Some(segment.last_hash) && !has_forked_after(source, segment) {
         return Ok(None);
@@ -144,7 +143,7 @@ fn has_forked_after(source: &ArchiveSource, segment: &Segment) -> bool {
 pub(super) fn was_recovered(source: &ArchiveSource, segment: &Segment) -> bool {
     // The revision is read first, so that the index accounts for all of it.
     let revision = *source.revisions().end();
-    has_forked_after(source, segment) || released::was_recovered(segment, source.next_index(), revision)
+    has_forked_after(source, segment) || unrecorded_recovery::was_recovered(segment, source.next_index(), revision)
 }
 
 /// Gives up on the tail if the entries after it have been purged.

@@ -5,6 +5,7 @@ mod items;
 mod names;
 mod origin;
 mod shared;
+pub(crate) mod unrecorded_recovery;
 
 pub(crate) use frames::{FrameReader, FrameWriter};
 pub(crate) use items::{decode_entries, decode_records, encode_entries, encode_records, entry_hash, entry_time_ms};

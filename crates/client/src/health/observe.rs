@@ -85,9 +85,7 @@ impl Probe {
             Err(denied) if denied.is_permission_denied() => {
                 let mut request = ClusterOverviewRequest::default();
                 request.with_keyspaces = true;
-                let redacted = self.client.overview().cluster_overview(request).await?.keyspaces;
-                // Version 0.1.0 sends none.
-                if redacted.is_empty() { Err(denied) } else { Ok(redacted) }
+                Ok(self.client.overview().cluster_overview(request).await?.keyspaces)
             }
             listed => listed,
         }

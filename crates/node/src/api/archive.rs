@@ -172,7 +172,7 @@ impl ArchiveSource {
 
     /// Whether this member has compression on, and every member runs a version that can read compressed objects.
     pub fn may_compress(&self) -> bool {
-        self.group().peers().compression().is_on()
+        self.group().peers().compression().is_wanted()
     }
 
     /// Whether the keyspace has been idle for some seconds. A write or an election ends that.

@@ -17,11 +17,11 @@ impl Node {
     ///
     /// # Errors
     /// [`Error::NotSupportedForLearner`]; no leader or no quorum in time.
-    #[cfg_attr(not(api_check), doc(hidden))]
+    #[doc(hidden)]
     pub async fn auth_linearizable(&self) -> Result<WithHeader<Arc<AuthState>>, Error> {
         self.default.reject_on_learner()?;
         self.group().linearize().await?;
-        Ok(WithHeader { header: self.header(), body: self.auth() })
+        Ok(WithHeader { header: self.default.header(), body: self.auth() })
     }
 
     /// Changes users or roles, or turns authentication on or off.
@@ -36,7 +36,7 @@ impl Node {
         self.default.check_auth_change(&command).await?;
         let cost = auth_cost(&command);
         let written = self.default.write_system_rows(Command::Auth(command), cost).await?;
-        Ok(WithHeader { header: self.header_at(written.revision), body: () })
+        Ok(WithHeader { header: self.default.header_at(written.revision), body: () })
     }
 
     /// Replicates a token for a user whose password, as of `credentials_revision`, has been verified. Returns the log
@@ -44,8 +44,8 @@ impl Node {
     ///
     /// # Errors
     /// [`Rejection::AuthNotEnabled`], [`Rejection::AuthFailed`] if the user was deleted, [`Rejection::AuthOldRevision`]
-    /// if the password has since changed; as [`Node::txn`].
-    #[cfg_attr(not(api_check), doc(hidden))]
+    /// if the password has since changed; as [`Keyspace::execute`](crate::Keyspace::execute).
+    #[doc(hidden)]
     pub async fn token_assign(
         &self,
         user: &str,
@@ -55,7 +55,7 @@ impl Node {
         self.default.reject_on_learner()?;
         let command = AuthCommand::TokenAssign { user: user.to_owned(), token, credentials_revision };
         let Written { revision, index, .. } = self.default.write(Command::Auth(command)).await?;
-        Ok(WithHeader { header: self.header_at(revision), body: LogIndex::new(index) })
+        Ok(WithHeader { header: self.default.header_at(revision), body: LogIndex::new(index) })
     }
 
     /// Resolves a token that was assigned at log index `index`. Catches up first if this member has not applied that
@@ -63,7 +63,7 @@ impl Node {
     ///
     /// # Errors
     /// [`Rejection::InvalidAuthToken`]; no leader or no quorum in time.
-    #[cfg_attr(not(api_check), doc(hidden))]
+    #[doc(hidden)]
     pub async fn token_caller(&self, token: &TokenId, index: LogIndex) -> Result<Caller, Error> {
         let state = &self.group().state;
         if state.applied().index < index.get() {
@@ -80,7 +80,7 @@ impl Node {
     ///
     /// # Errors
     /// As [`AuthState::check_read`].
-    #[cfg_attr(not(api_check), doc(hidden))]
+    #[doc(hidden)]
     pub fn check_read(&self, range: &KeyRange) -> Result<(), Rejection> {
         self.default.check_read(range)
     }

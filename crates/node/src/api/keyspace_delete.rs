@@ -50,6 +50,7 @@ impl Node {
     ) -> Result<KeyspaceDeleteResponse, KeyspaceError> {
         self.check_manager().await?;
         let fleet = self.fleet();
+        // A leader of version 0.4.0 takes a missing field for a purge.
         request.purge = Some(request.purge());
         // A deletion that is bound to fail must not pause the keyspace.
         fleet.cluster().linearize().await?;

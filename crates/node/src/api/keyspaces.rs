@@ -149,7 +149,7 @@ impl Node {
     ///
     /// # Errors
     /// This is the handle of a named keyspace, whose users must not learn of the others.
-    #[cfg_attr(not(api_check), doc(hidden))]
+    #[doc(hidden)]
     pub async fn keyspace_health(&self) -> Result<Vec<KeyspaceStatus>, KeyspaceError> {
         let statuses = self.on_behalf_of(Caller::System).keyspaces().await?;
         let is_admin = self.check_cluster_admin().is_ok();
@@ -254,19 +254,19 @@ impl Node {
     /// Whether this member stores none of the default keyspace's keys and leases. A [`Keyspace`] then forwards requests on
     /// those, and a `Node` fails them with [`Error::NotSupportedForLearner`]. [Autopilot](crate::Autopilot)'s learners
     /// become catalog-only once the cluster has a named keyspace.
-    #[cfg_attr(not(api_check), doc(hidden))]
+    #[doc(hidden)]
     pub fn is_catalog_only(&self) -> bool {
         self.running().group.state.is_catalog_only()
     }
 
     /// Whether the cluster has a named keyspace, according to this member's copy of the catalog.
-    #[cfg_attr(not(api_check), doc(hidden))]
+    #[doc(hidden)]
     pub fn has_named_keyspaces(&self) -> bool {
         has_keyspaces(&self.running().group.state.store)
     }
 
     /// Identifies this replica's history, and changes with each recovery. 0 if it is not known.
-    #[cfg_attr(not(api_check), doc(hidden))]
+    #[doc(hidden)]
     pub fn history_id(&self) -> u64 {
         self.running().group.history_id()
     }
@@ -314,13 +314,13 @@ impl Node {
     }
 
     /// The name of this handle's keyspace.
-    #[cfg_attr(not(api_check), doc(hidden))]
+    #[doc(hidden)]
     pub fn keyspace_name(&self) -> &str {
         &self.default.replica.keyspace
     }
 
     /// The settings of this handle's keyspace. The default keyspace has none.
-    #[cfg_attr(not(api_check), doc(hidden))]
+    #[doc(hidden)]
     pub fn keyspace_settings(&self) -> KeyspaceSettings {
         self.default.replica.settings()
     }
@@ -382,7 +382,7 @@ impl Node {
 
     /// A keyspace that this member has yet to rejoin after its start, or in which it has yet to replace a lost member.
     /// Until this is `None`, stopping another member may cost that keyspace its quorum.
-    #[cfg_attr(not(api_check), doc(hidden))]
+    #[doc(hidden)]
     pub fn rejoining_keyspace(&self) -> Option<String> {
         self.fleet().rejoin.rejoining_keyspace()
     }

@@ -17,7 +17,7 @@ use quorate_proto::fleet_v1::call::Kind;
 /// ```no_run
 /// # use quorate_node::{Error, Node, core::LeaseId};
 /// # async fn example(node: Node, leases: &[LeaseId]) -> Result<(), Error> {
-/// let renewer = node.lease_renewer()?;
+/// let renewer = node.keyspace().lease_renewer()?;
 /// let mut ttls = Vec::new();
 /// while ttls.len() < leases.len() {
 ///     ttls.extend(renewer.renew(&leases[ttls.len()..]).await?.body);

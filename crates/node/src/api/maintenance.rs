@@ -52,7 +52,7 @@ impl Node {
     ///
     /// # Errors
     /// [`Error::NotSupportedForLearner`]; no leader or no quorum in time.
-    #[cfg_attr(not(api_check), doc(hidden))]
+    #[doc(hidden)]
     pub async fn alarms_linearizable(&self) -> Result<WithHeader<Vec<Alarm>>, Error> {
         self.default.reject_on_learner()?;
         self.group().linearize().await?;
@@ -62,7 +62,7 @@ impl Node {
     /// Raises or clears an alarm; returns the alarms that it changed.
     ///
     /// # Errors
-    /// As [`Node::txn`].
+    /// As [`Keyspace::execute`](crate::Keyspace::execute).
     pub async fn alarm_set(&self, alarm: Alarm, active: bool) -> Result<WithHeader<Vec<Alarm>>, Error> {
         self.default.reject_on_learner()?;
         let command = if active { Command::AlarmActivate(alarm) } else { Command::AlarmDeactivate(alarm) };
@@ -70,7 +70,7 @@ impl Node {
         let Written { reply, revision, .. } = self.default.write_system_rows(command, cost).await?;
         let reply = reply.into_ready()?;
         match reply {
-            Reply::Alarm(body) => Ok(WithHeader { header: self.header_at(revision), body }),
+            Reply::Alarm(body) => Ok(WithHeader { header: self.default.header_at(revision), body }),
             other => Err(unexpected_reply(&other)),
         }
     }
@@ -93,7 +93,7 @@ impl Node {
     ///
     /// # Errors
     /// [`Rejection::Compacted`] if another compaction is applied meanwhile.
-    #[cfg_attr(not(api_check), doc(hidden))]
+    #[doc(hidden)]
     pub async fn compaction_hash(&self, revision: Revision) -> Result<Option<WithHeader<HashKv>>, Error> {
         self.default.check_running()?;
         self.confirm_root(Confirmation::IfStale).await?;

@@ -254,8 +254,8 @@ impl Node {
     ///
     /// # Errors
     /// [`Rejection::DowngradeTarget`], [`Rejection::DowngradeInProcess`]; [`Rejection::VersionUnknown`] if the members
-    /// have not agreed on a version; as [`Node::txn`].
-    #[cfg_attr(not(api_check), doc(hidden))]
+    /// have not agreed on a version; as [`Keyspace::execute`](crate::Keyspace::execute).
+    #[doc(hidden)]
     pub async fn downgrade(&self, request: Downgrade) -> Result<WithHeader<ClusterVersion>, Error> {
         self.default.reject_on_learner()?;
         self.confirm_cluster_admin(Confirmation::Required).await?;
@@ -277,6 +277,6 @@ impl Node {
                 Err(error) => return Err(error),
             }
         }
-        Ok(WithHeader { header: self.header(), body: version })
+        Ok(WithHeader { header: self.default.header(), body: version })
     }
 }

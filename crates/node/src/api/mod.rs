@@ -3,7 +3,6 @@
 pub mod archive;
 mod auth;
 mod builder;
-mod default_keyspace;
 mod fleet;
 mod forward;
 mod keyspace;

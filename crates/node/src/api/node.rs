@@ -91,9 +91,16 @@ impl Node {
 
     /// If this member rejects clients, returns the reason: it has to be rebuilt from its peers, takes part in a
     /// [recovery](Node::recover), or is on a side of a split brain that stays out.
-    #[cfg_attr(not(api_check), doc(hidden))]
+    #[doc(hidden)]
     pub fn out_of_service(&self) -> Option<String> {
         self.default.out_of_service()
+    }
+
+    /// Whether this member is a learner that fails writes, renewals and linearizable reads with
+    /// [`Error::NotSupportedForLearner`]. A learner that runs autopilot is not.
+    #[doc(hidden)]
+    pub fn rejects_as_learner(&self) -> bool {
+        self.default.reject_on_learner() == Err(Error::NotSupportedForLearner)
     }
 
     pub(super) fn running(&self) -> &Arc<Running> {
@@ -105,7 +112,7 @@ impl Node {
     }
 
     pub(super) fn response<T>(&self, body: T) -> WithHeader<T> {
-        WithHeader { header: self.header(), body }
+        WithHeader { header: self.default.header(), body }
     }
 
     /// This member's [zone](NodeOptions::zone).
@@ -189,7 +196,7 @@ impl Node {
     /// Whether this member is a learner that load balancers should leave out. With autopilot, a learner is an ordinary
     /// member once the cluster has a named keyspace. Before that it only waits to replace a voter, although it serves
     /// the clients that reach it.
-    #[cfg_attr(not(api_check), doc(hidden))]
+    #[doc(hidden)]
     pub fn is_standby(&self) -> bool {
         let may_hold_replicas =
             self.is_catalog_only() || self.running().autopilot.is_some() && self.has_named_keyspaces();
@@ -202,7 +209,7 @@ impl Node {
     }
 
     /// About how long a write spends on the network between the members.
-    #[cfg_attr(not(api_check), doc(hidden))]
+    #[doc(hidden)]
     pub fn transit_time(&self) -> Duration {
         self.group().raft.transit_time()
     }
@@ -224,7 +231,7 @@ impl Node {
     }
 
     /// Metrics of the runtime that runs the node's own tasks.
-    #[cfg_attr(not(api_check), doc(hidden))]
+    #[doc(hidden)]
     pub fn runtime_metrics(&self) -> RuntimeMetrics {
         self.running().runtime.metrics()
     }

@@ -54,7 +54,7 @@ impl Node {
 
     /// The 99th percentile of the write-ahead log's fsyncs in the last minute, or the age of the fsync in flight if
     /// that is greater. `None` if there was no fsync.
-    #[cfg_attr(not(api_check), doc(hidden))]
+    #[doc(hidden)]
     pub fn recent_fsync_latency(&self) -> Option<Duration> {
         self.wal().recent_fsync_latency()
     }

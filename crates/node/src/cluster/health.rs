@@ -3,8 +3,8 @@
 use crate::cluster::membership;
 use crate::common::config::Config;
 use crate::common::error::Error;
+use crate::common::version::API_VERSION;
 use crate::keyspace::{Group, Stall};
-use crate::released::peer::PeerSupport;
 use bytes::Bytes;
 use futures::future::join_all;
 use pb::request::Kind as PeerRequest;
@@ -105,7 +105,12 @@ pub(crate) fn local(group: &Group, config: &Config) -> pb::MemberStatus {
         errors,
         has_spare_disk: group.has_spare_disk(),
         compression: Some(group.peers().compression().describe()),
-        ..PeerSupport::own_status()
+        api_major: API_VERSION.major,
+        api_minor: API_VERSION.minor,
+        is_newer_than_0_4: true,
+        // Version 0.4.0 waits for this before it enables request IDs.
+        supports_request_ids: true,
+        ..pb::MemberStatus::default()
     }
 }
 

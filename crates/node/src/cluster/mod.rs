@@ -8,6 +8,7 @@ pub(crate) mod expulsion;
 pub(crate) mod health;
 mod member;
 pub(crate) mod membership;
+pub(crate) mod old_members;
 pub(crate) mod peer_links;
 pub(crate) mod removal_probe;
 pub(crate) mod versions;

@@ -5,17 +5,13 @@ use crate::cluster::membership;
 use crate::common::error::Error;
 use crate::common::version::API_VERSION;
 use crate::keyspace::Group;
-use crate::released::peer::PeerSupport;
 use futures::future::join_all;
-use parking_lot::Mutex;
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
 use quorate_core::{ClusterVersion, ClusterVersions, Command};
-use quorate_endpoint::Backoff;
 use quorate_proto::peer as pb;
 use std::sync::Weak;
 use std::time::Duration;
-use tokio::time::Instant;
 
 /// Timeout for a member's version response.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -65,77 +61,20 @@ async fn update_version(group: &Group) -> Result<(), Error> {
     group.write(command).await.map(drop)
 }
 
-/// Each member's version. `None` if the member does not respond or its build does not report one.
+/// Each member's version. `None` for a member that does not respond.
 async fn member_versions(group: &Group) -> Result<Vec<Option<ClusterVersion>>, Error> {
-    let statuses = statuses_of_others(group).await?;
-    let others = statuses.into_iter().map(|status| PeerSupport::from_status(&status?).api_version);
-    Ok(others.chain([Some(API_VERSION)]).collect())
-}
-
-/// `None` for a member that does not respond.
-async fn statuses_of_others(group: &Group) -> Result<Vec<Option<pb::MemberStatus>>, Error> {
     let others = membership::members(group)?.into_iter().filter(|member| member.id != group.state.member);
     let queries = others.map(|member| async move {
         let request = PeerRequest::Status(pb::StatusRequest::default());
         match group.peers().call(member.id, group.state.keyspace_id.into(), request, TIMEOUT).await {
-            Ok(PeerResponse::Status(status)) => Some(status),
+            Ok(PeerResponse::Status(status)) => {
+                Some(ClusterVersion { major: status.api_major, minor: status.api_minor })
+                    .filter(|version| version.major > 0)
+            }
             Ok(_) | Err(_) => None,
         }
     });
-    Ok(join_all(queries).await)
-}
-
-/// False if a member has not responded.
-fn all_support(statuses: &[Option<pb::MemberStatus>], question: fn(PeerSupport) -> bool) -> bool {
-    statuses.iter().all(|status| status.as_ref().map(PeerSupport::from_status).is_some_and(question))
-}
-
-/// Lets this member compress once all members run a version that can. Each compresses only its own files, so this
-/// needs no log entry.
-pub(crate) async fn wait_for_compression_support(group: Weak<Group>) {
-    let mut backoff = Backoff::BACKGROUND;
-    loop {
-        backoff.wait().await;
-        let Some(group) = group.upgrade() else { return };
-        let compression = group.peers().compression();
-        if compression.is_supported_by_all() || all_support_compression(&group).await == Ok(true) {
-            return compression.record_support_by_all();
-        }
-    }
-}
-
-async fn all_support_compression(group: &Group) -> Result<bool, Error> {
-    // Only the leader is sure to know every member. The others learn the result from it.
-    let knows_members = group.role().is_leader && group.state.applied().term == group.role().term;
-    let others = statuses_of_others(group).await?;
-    let mut settings = others.iter().flatten().flat_map(|status| &status.compression);
-    let is_known_to_another = settings.any(|other| other.is_supported_by_all);
-    Ok(is_known_to_another || knows_members && all_support(&others, |support| support.reads_compressed_data))
-}
-
-/// Remembers for a while whether all members support request IDs, so that few writes wait for the members' answers.
-#[derive(Default)]
-pub(crate) struct RequestIdSupport(Mutex<Option<(Instant, bool)>>);
-
-impl RequestIdSupport {
-    /// False if any member is older or does not respond. `cluster` is the default keyspace's group.
-    pub async fn is_universal(&self, cluster: &Group) -> bool {
-        if let Some((valid_until, is_universal)) = *self.0.lock()
-            && Instant::now() < valid_until
-        {
-            return is_universal;
-        }
-        let began = Instant::now();
-        let ask = async {
-            // This member may not know of a new one yet.
-            cluster.linearize().await.ok()?;
-            Some(all_support(&statuses_of_others(cluster).await.ok()?, |support| support.applies_request_ids))
-        };
-        let is_universal = tokio::time::timeout(TIMEOUT, ask).await == Ok(Some(true));
-        // While a member hangs, writes spend at most a tenth of their time here.
-        *self.0.lock() = Some((began + INITIAL_INTERVAL.max(began.elapsed() * 10), is_universal));
-        is_universal
-    }
+    Ok(join_all(queries).await.into_iter().chain([Some(API_VERSION)]).collect())
 }
 
 /// What the leader proposes when the members have these versions.

@@ -4,9 +4,6 @@
 //! totals. Nothing is recorded outside a scope. Stages do not overlap, and time between them, such as wakeups and
 //! conversions, is not attributed to any.
 
-#[allow(deprecated)]
-pub use crate::released::names::{note, taken};
-
 use std::cell::Cell;
 use std::time::Duration;
 

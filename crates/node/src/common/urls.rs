@@ -1,8 +1,5 @@
 //! Member URLs: `http://host:port` or `https://host:port`, and `unix://path` or `unixs://path` for Unix sockets.
 
-#[allow(deprecated)]
-pub use crate::released::names::{Place, place, why_not_listening};
-
 use quorate_endpoint::Endpoint;
 use std::path::PathBuf;
 

@@ -2,12 +2,10 @@
 
 use super::replicas::Replicas;
 use super::shares::tick_period;
-use crate::common::error::Error;
 use crate::common::ids::{Recipient, ReplicaId};
 use crate::peer::fleet_call::{decode, encode};
 use crate::peer::{Peers, await_response};
 use crate::raft::Liveness;
-use crate::released;
 use quorate_core::MemberId;
 use quorate_proto::fleet_v1::request::Kind;
 use quorate_proto::fleet_v1::{LedGroup, Pulse, PulseAnswer, Response};
@@ -71,12 +69,8 @@ impl Batch {
         let sent = Instant::now();
         let request = encode(Kind::Pulse(Pulse { leader_id: from.get(), groups: self.groups.clone() }));
         let response = await_response(peers.send_heartbeat(to, Recipient::DEFAULT, request), timeout).await;
-        let answers: Vec<PulseAnswer> = match decode(response) {
-            Ok(response) if response.answers.is_empty() => released::fleet::pulse_answers(response.accepted),
-            Ok(response) => response.answers.into_iter().map(|answer| answer.try_into().unwrap_or_default()).collect(),
-            Err(Error::NotCapable) => released::fleet::answers_without_pulses(self.groups.len()),
-            Err(_) => return,
-        };
+        let Ok(response) = decode(response) else { return };
+        let answers = response.answers.into_iter().map(|answer| PulseAnswer::try_from(answer).unwrap_or_default());
         for ((leader, group), answer) in self.leaders.iter().zip(&self.groups).zip(answers) {
             leader.record_answer(to, group, answer, sent);
         }
@@ -94,7 +88,6 @@ pub(super) fn answer_pulse(replicas: &Replicas, pulse: &Pulse) -> Response {
             Some(row) => row.replica.group.raft.answer_pulse(leader, group),
             None => PulseAnswer::Absent,
         };
-        response.accepted.push(released::fleet::is_accepted(answer));
         response.push_answers(answer);
     }
     response

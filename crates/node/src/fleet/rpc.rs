@@ -54,9 +54,6 @@ impl Fleet {
             Kind::Barrier(_) => {
                 return Ok(pb::Response { index: self.cluster().write_no_op().await?, ..Default::default() });
             }
-            Kind::ClusterState(_) => {
-                return Ok(pb::Response { cluster_state: Some(self.reporter.cluster_state()), ..Default::default() });
-            }
             Kind::CompleteBackups(id) => {
                 return pause_for_backups(&self.replicas, KeyspaceId::new(id)).await.map(|()| pb::Response::default());
             }

@@ -1,6 +1,7 @@
 //! Determines a member's identity at startup: reads it from the data directory, or forms or joins a cluster.
 
 use crate::cluster::autopilot::{self, Rpc};
+use crate::cluster::old_members;
 use crate::common::config::{Config, EngineKind, InitialClusterState};
 use crate::common::config_error::ConfigError;
 use crate::common::error::Error;
@@ -166,6 +167,7 @@ async fn join(config: &Settings, env: &dyn Env) -> Result<DataIdentity, Error> {
         .await
         .ok_or_else(|| StartError::NotAdded { name: config.name.clone(), urls: mine.join(",") })?;
     reject_if_started(&info, me)?;
+    old_members::check_listed(config, env, &info).await?;
     if config.shuns_encrypted_clusters() && has_encrypted_member(env, &info).await {
         return Err(ConfigError::KeyMissing.into());
     }

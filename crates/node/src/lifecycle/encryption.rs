@@ -240,7 +240,7 @@ async fn copy_store(
     let mut installer = copy.begin_install().map_err(CopyError::of_copy)?;
     let mut reported = Instant::now();
     loop {
-        let items = export.next_encoded(STEP_BYTES, true).map_err(CopyError::of_original)?;
+        let items = export.next_encoded(STEP_BYTES).map_err(CopyError::of_original)?;
         if items.is_empty() {
             break;
         }

@@ -4,7 +4,6 @@ use super::peer_service::TunnelHandler;
 use super::wal::{SHUTDOWN_TIMEOUT, close_wal};
 use crate::cluster::autopilot::Agent;
 use crate::cluster::health::Reporter;
-use crate::cluster::versions::RequestIdSupport;
 use crate::common::error::Error;
 use crate::common::settings::Settings;
 use crate::data_dir::identity::DataIdentity;
@@ -32,7 +31,6 @@ pub(crate) struct Running {
     pub(crate) fleet: Arc<Fleet>,
     pub(crate) recovery: Recovery,
     pub(crate) tunnel_handler: Arc<TunnelHandler>,
-    pub(crate) request_id_support: RequestIdSupport,
     pub(crate) earlier_cluster: watch::Sender<EarlierCluster>,
     #[cfg(feature = "store")]
     pub(crate) update_queues: quorate_client::store::provider::UpdateQueues,

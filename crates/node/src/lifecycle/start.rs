@@ -8,8 +8,8 @@ use super::tasks::start_maintenance;
 use super::wal::close_wal;
 use crate::cluster::autopilot::{Agent, Rpc};
 use crate::cluster::expulsion::Expulsion;
+use crate::cluster::old_members;
 use crate::cluster::peer_links::{known_directory, on_rejection};
-use crate::cluster::versions::RequestIdSupport;
 use crate::common::error::{Context, Error};
 use crate::common::ids::{KeyspaceId, ReplicaId};
 use crate::common::settings::Settings;
@@ -112,10 +112,6 @@ async fn start_once(
     let position = position_before_conversion.unwrap_or(wal.durable_end().position());
     let witness = Witness::new(identity.data_dir_id, env.random_u64(), generation.number, position, wal.durable_end());
     let compression = Arc::new(Compression::new(&config));
-    let is_sole_founder = !has_run && identity.initial_members.len() == 1;
-    if is_sole_founder || store.has_compressed() {
-        compression.record_support_by_all();
-    }
     let peers = Peers::new(
         env.clone(),
         Identity { witness: Some(witness.clone()), compression, ..Identity::from(&identity) },
@@ -130,14 +126,15 @@ async fn start_once(
     if !forced {
         config.start_progress.enter(StartStage::Comparing);
         let stored = Stored { cluster_id: identity.cluster_id.get(), member, store: &store, log: &log };
-        let (greeted, checked) = tokio::join!(
+        let (supported, greeted, checked) = tokio::join!(
+            caller.waits_for(old_members::check_stored(&config, env.as_ref(), stored)),
             caller.waits_for(rollback::greet_peers(&peers, &store, identity.member_id)),
             caller.waits_for(check_data(&config, env.as_ref(), &sequence, stored, &hashing, &peers)),
         );
         if let Some(known) = *witness.watch_rollback().borrow() {
             return Err(rollback::record(&config, env.as_ref(), known));
         }
-        greeted.and(checked)?;
+        supported.and(greeted).and(checked)?;
     }
     let launch = Launch {
         keyspace: DEFAULT_KEYSPACE,
@@ -195,7 +192,6 @@ async fn start_once(
         fleet,
         recovery,
         tunnel_handler: service.tunnel_handler.clone(),
-        request_id_support: RequestIdSupport::default(),
         earlier_cluster: watch::Sender::default(),
         #[cfg(feature = "store")]
         update_queues: Default::default(),

@@ -25,7 +25,7 @@ pub(crate) use compression::Compression;
 pub(crate) use connection::Connection;
 pub(crate) use listen::open_listeners;
 pub(crate) use pipeline::{Pipeline, Slot, extra_slots};
-pub(crate) use server::{PeerService, no_replica, serve};
+pub(crate) use server::{PeerService, UNKNOWN_REQUEST, no_replica, serve};
 pub(crate) use traffic::Traffic;
 pub(crate) use witness::Witness;
 

@@ -33,6 +33,9 @@ const REQUESTS_MAX: usize = 1024 + super::bulk::WINDOW;
 /// Timeout for receiving the first frame, including the TLS handshake.
 pub(super) const HELLO_TIMEOUT: Duration = quorate_endpoint::Patience::MAX;
 
+/// How every release rejects a request that it does not know.
+pub(crate) const UNKNOWN_REQUEST: &str = "request type is not supported by this version";
+
 /// The node's handlers for peer requests.
 pub(crate) trait PeerService: Send + Sync + 'static {
     /// State of a snapshot that is being received on a connection.
@@ -364,7 +367,7 @@ impl<S: PeerService> Session<S> {
             self.positions.record(request.wal_position);
             let group = Recipient::new(request.group);
             let Some(kind) = request.kind else {
-                self.respond(request.id, failure("request type is not supported by this version")).await?;
+                self.respond(request.id, failure(UNKNOWN_REQUEST)).await?;
                 continue;
             };
             if !self.has_cluster_id && !matches!(kind, PeerRequest::ClusterInfo(_)) {

@@ -104,7 +104,7 @@ async fn run<H: ApplyHooks>(
                     let commit_index = append.leader_commit.map_or(0, |commit| commit.index);
                     let term = metrics.borrow_watched().vote.leader_id().term;
                     if let Err(refusal) = check.check(&append, term) {
-                        reply(id, refusal_reply(&append, &refusal));
+                        reply(id, Ok(refusal_reply(&refusal)));
                         continue;
                     }
                     match gate.check(&mut append).and_then(|needed| Ok((needed, codec::append_from_pb(append)?))) {
@@ -138,10 +138,8 @@ async fn run<H: ApplyHooks>(
     }
 }
 
-/// An earlier version understands only an error.
-fn refusal_reply(append: &pb::Append, refusal: &Refusal) -> Result<pb::AppendReply, String> {
-    let refused = pb::append_reply::Result::Refused(matches!(refusal, Refusal::OtherTimeline | Refusal::LostEntries));
-    if append.standing.is_some() { Ok(append_reply(refused)) } else { Err(refusal.to_string()) }
+fn refusal_reply(refusal: &Refusal) -> pb::AppendReply {
+    append_reply(pb::append_reply::Result::Refused(matches!(refusal, Refusal::OtherTimeline | Refusal::LostEntries)))
 }
 
 fn append_reply(result: pb::append_reply::Result) -> pb::AppendReply {

@@ -10,8 +10,8 @@ use super::types::LogId;
 use crate::common::ids::ReplicaId;
 use crate::common::revision_clock::revision_after;
 use crate::peer::Peers;
-use crate::released;
 use crate::timeline::history::{self, fork_id, timeline_id};
+use crate::timeline::jump;
 use crate::timeline::relation::{Relation, relation};
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -206,7 +206,8 @@ impl Lineage {
         Ok(self.stored().brief_standing()?.encode_to_vec().into())
     }
 
-    /// Checks the sender of a message. `sender` is `None` for an earlier version, whose log reaches `index`.
+    /// Checks the sender of a message. `sender` is `None` if the message does not name its timeline. The sender's
+    /// log reaches `index`.
     pub(crate) fn admit(&self, sender: Option<&Standing>, index: u64) -> Result<(), Refusal> {
         if let Some(sender) = sender {
             let relation = relation(&self.stored().brief_standing()?, sender);
@@ -218,7 +219,7 @@ impl Lineage {
             return Err(Refusal::Held);
         }
         let applied = last_of(self.store.applied()).unwrap_or_default();
-        if released::timeline::is_fenced(applied.index, index) { Err(Refusal::Fenced) } else { Ok(()) }
+        if jump::is_fenced(applied.index, index) { Err(Refusal::Fenced) } else { Ok(()) }
     }
 
     fn admit_other_timeline(&self, sender: &Standing, relation: Relation) -> Result<(), Refusal> {

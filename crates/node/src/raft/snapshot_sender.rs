@@ -98,15 +98,14 @@ impl<'a> SnapshotSender<'a> {
     async fn attempt(&mut self, connection: Connection, begin: &pb::SnapshotBegin) -> Result<Vote, SendError> {
         let response =
             connection.call(self.group.into(), PeerRequest::SnapshotBegin(begin.clone()), CHUNK_TIMEOUT).await?;
-        // An earlier version always starts again, and reports no records.
-        let pb::SnapshotReply { records: received, accepts_compressed, .. } = snapshot_reply(response)?;
+        let received = snapshot_reply(response)?.records;
         self.positions.retain(|position| position.records() == received);
         self.export.seek(*self.positions.front().ok_or(SendError::NotResumable)?);
 
         let mut acknowledgements = VecDeque::new();
         loop {
             while acknowledgements.len() < CHUNKS_INFLIGHT_MAX
-                && let Some(chunk) = blocking(|| self.next_chunk(accepts_compressed))?
+                && let Some(chunk) = blocking(|| self.next_chunk())?
             {
                 acknowledgements.push_back(connection.send(self.group.into(), PeerRequest::SnapshotChunk(chunk)));
                 self.positions.push_back(self.export.position());
@@ -123,9 +122,9 @@ impl<'a> SnapshotSender<'a> {
     }
 
     /// Blocks on the disk.
-    fn next_chunk(&mut self, keeps_compressed: bool) -> Result<Option<pb::SnapshotChunk>, StorageError> {
+    fn next_chunk(&mut self) -> Result<Option<pb::SnapshotChunk>, StorageError> {
         let bytes_max = if rarely!(SmallSnapshotChunk) { 1 } else { CHUNK_BYTES };
-        let records = with_low_priority(|| self.export.next_encoded(bytes_max, keeps_compressed))?;
+        let records = with_low_priority(|| self.export.next_encoded(bytes_max))?;
         Ok((!records.is_empty()).then_some(pb::SnapshotChunk { records }))
     }
 }

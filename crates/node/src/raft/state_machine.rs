@@ -365,7 +365,7 @@ pub(super) fn copy_records(
     let mut export = from.export();
     let mut installer = to.begin_install()?;
     loop {
-        let items = export.next_encoded(COPY_BYTES, true)?;
+        let items = export.next_encoded(COPY_BYTES)?;
         if items.is_empty() {
             return Ok((installer, export.meta().clone()));
         }

@@ -59,7 +59,7 @@ impl Departure {
         if replicas.is_empty() {
             return Ok(());
         }
-        let views = self.scout.ask_everyone().await?.views;
+        let views = self.scout.ask_everyone().await?;
         for replica in replicas {
             let id = replica.id.get();
             let is_current = |view: &&View| {
@@ -86,7 +86,7 @@ impl Departure {
         if entries.is_empty() {
             return Ok(true);
         }
-        let picture = self.own.picture(self.scout.ask_everyone().await?.views, true)?;
+        let picture = self.own.picture(self.scout.ask_everyone().await?, true)?;
         let own = picture.own();
         for receiver in picture.views[1..].iter().filter(|view| continues_without(view, own)) {
             for entry in std::mem::take(&mut entries) {

@@ -9,13 +9,13 @@ use super::picture::View;
 use super::steps::survivor::{continue_catalog, fork_of_default, highest};
 use super::views::ask::ask_at_start;
 use crate::cluster::catalog::has_keyspaces;
+use crate::cluster::old_members;
 use crate::common::error::Error;
 use crate::common::revision_clock::revision_after;
 use crate::common::settings::Settings;
 use crate::data_dir::identity::DataIdentity;
 use crate::env::{Env, blocking};
 use crate::raft::{self, MemberNode, NewTimeline, Stored};
-use crate::released::peer::PeerSupport;
 use crate::timeline::history::recency;
 use crate::timeline::relation::{Relation, relation};
 use quorate_core::{MemberId, Revision, Term};
@@ -64,7 +64,8 @@ impl Force {
         replica: Stored<'_>,
         peer_urls: &[String],
     ) -> Result<Self, Error> {
-        let mut force = Self::ask(env, replica, peer_urls).await?;
+        let (mut force, ()) =
+            tokio::try_join!(Self::ask(env, replica, peer_urls), old_members::check_stored(config, env, replica))?;
         if force.own.is_catalog_only && !config.options.force_new_cluster_without_keys {
             return Err(Error::fatal(Refusal::WithoutKeys { dir: config.data_dir.clone() }));
         }
@@ -91,12 +92,10 @@ impl Force {
     }
 
     async fn ask(env: &dyn Env, replica: Stored<'_>, peer_urls: &[String]) -> Result<Self, Error> {
-        let (own, answers) = ask_at_start(env, replica, peer_urls).await?;
-        let mut others = answers.views;
+        let (own, mut others) = ask_at_start(env, replica, peer_urls).await?;
         others.retain(|view| {
             view.standing.cluster_id == own.cluster_id && relation(&own, &view.standing) != Relation::Unrelated
         });
-        others.extend(answers.of_earlier_versions);
         Ok(Self { own, others })
     }
 
@@ -122,8 +121,7 @@ impl Force {
 
     /// An amount compacts the history, as in etcd. A member of version 0.4.0 could not copy a history that has a gap.
     fn keeps_history(&self, config: &Settings) -> bool {
-        let reads_gaps =
-            |view: &View| view.report.as_ref().is_some_and(|report| PeerSupport::from_report(report).is_newer_than_0_4);
+        let reads_gaps = |view: &View| view.report.as_ref().is_some_and(|report| report.is_newer_than_0_4);
         config.force_new_cluster_bump == 0 && !self.own.is_catalog_only && self.others.iter().all(reads_gaps)
     }
 

@@ -2,8 +2,8 @@
 //!
 //! A snapshot is a bbolt database with etcd's buckets, so etcd's tools can read it, plus one bucket for Quorate's own
 //! state. [`reader`] produces it, [`database`] parses it, and [`etcd`] defines the buckets.
-//! [`released::snapshot`](crate::released::snapshot) reads the legacy format. `docs/contributing/STORAGE-FORMAT.md`
-//! specifies both. Members do not use these files between themselves; they stream records.
+//! [`legacy`] reads the format that Quorate no longer writes. `docs/contributing/STORAGE-FORMAT.md` specifies both.
+//! Members do not use these files between themselves; they stream records.
 
 pub(crate) mod archive_reader;
 mod database;
@@ -16,6 +16,7 @@ mod etcd_wal;
 pub(crate) mod file;
 mod hashed;
 mod kept_history;
+mod legacy;
 pub(crate) mod live_keys;
 mod reader;
 pub(crate) mod replay;
@@ -31,6 +32,7 @@ pub use etcd_wal::EtcdRestoreLog;
 pub(crate) use file::{HashCheck, Opened, SnapshotFile};
 pub use file::{SnapshotStatus, snapshot_header, snapshot_status, snapshot_status_with};
 pub use hashed::HashedSnapshot;
+pub use legacy::SNAPSHOT_MAGIC;
 pub use reader::SnapshotReader;
 pub use replica::ReplicaSnapshot;
 

@@ -5,6 +5,7 @@
 
 pub(crate) mod course;
 pub(crate) mod history;
+pub(crate) mod jump;
 pub(crate) mod relation;
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 //! every write that the replica may have acknowledged, or after it has put a copy of itself into the trash.
 
 use super::history::{self, fork_id, recency, unshared_forks};
-use crate::released;
+use crate::timeline::jump;
 use quorate_proto::fleet_v1::{Fork, ForkCause, History, LogPosition, Standing, TermMark};
 
 /// What another replica's timeline is to this one.
@@ -113,9 +113,8 @@ fn are_on_one_timeline(a: &Standing, b: &Standing) -> bool {
     if is_empty(a) || is_empty(b) {
         return true;
     }
-    let have_same_forks = fork_id(history::of(a)) == fork_id(history::of(b))
-        || released::timeline::has_followed(a, b)
-        || released::timeline::has_followed(b, a);
+    let have_same_forks =
+        fork_id(history::of(a)) == fork_id(history::of(b)) || jump::has_followed(a, b) || jump::has_followed(b, a);
     have_same_forks && !share_a_term_number(terms(a), b) && !contradict(&applied_positions(a), &applied_positions(b))
 }
 

@@ -4,7 +4,7 @@ use super::course::{Course, Family, Seen, Usage};
 use super::history;
 use super::relation::Relation::{Rival, Same, Successor, Superseded, Unrelated, Winner};
 use super::relation::{has_client_writes, is_contained, lacks_applied, relation};
-use crate::released::timeline::fork_start;
+use crate::timeline::jump::fork_start;
 use quorate_proto::fleet_v1::Activity::{Serving, Waiting, Writing, Yielded};
 use quorate_proto::fleet_v1::{Discard, Fork, ForkCause, History, LogPosition, Stamp, Standing, TermMark};
 

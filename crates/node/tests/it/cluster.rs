@@ -1,10 +1,11 @@
 //! Tests of in-process nodes with real disks and sockets.
 
 use quorate_core::{
-    AuthCommand, DeleteRange, KeyRange, LeaseId, Op, Put, RangeRequest, Rejection, Revision, SortOrder, Txn,
+    AuthCommand, DeleteRange, KeyRange, LeaseId, Op, OpReply, Put, RangeRequest, Rejection, Revision, SortOrder, Txn,
+    TxnReply,
 };
 use quorate_node::env::{BoxFuture, ByteStream, Env, Listener, OsEnv};
-use quorate_node::{Config, EngineKind, Error, InitialClusterState, Node, WatchCreate, WatchMessage};
+use quorate_node::{Config, EngineKind, Error, InitialClusterState, Node, WatchCreate, WatchMessage, WithHeader};
 use quorate_testkit::free_port;
 use quorate_testkit::wait::{WAIT_TIMEOUT, accept_if, eventually};
 use quorate_wal::{Disk, LogEntry};
@@ -16,7 +17,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::runtime::Handle;
 
-fn configs(dir: &Path, engines: &[EngineKind]) -> Vec<Config> {
+pub(crate) fn configs(dir: &Path, engines: &[EngineKind]) -> Vec<Config> {
     let urls: Vec<String> = engines.iter().map(|_| format!("http://127.0.0.1:{}", free_port().unwrap())).collect();
     let cluster: Vec<(String, String)> =
         urls.iter().enumerate().map(|(i, url)| (format!("n{i}"), url.clone())).collect();
@@ -39,7 +40,7 @@ fn configs(dir: &Path, engines: &[EngineKind]) -> Vec<Config> {
         .collect()
 }
 
-async fn start(configs: &[Config]) -> Vec<Node> {
+pub(crate) async fn start(configs: &[Config]) -> Vec<Node> {
     let nodes = futures::future::join_all(configs.iter().cloned().map(Node::start)).await;
     let nodes: Vec<Node> = nodes.into_iter().map(|node| node.unwrap()).collect();
     for node in &nodes {
@@ -52,12 +53,16 @@ fn put(key: &str, value: &str) -> Put {
     Put { key: key.to_owned().into(), value: value.to_owned().into(), ..Put::default() }
 }
 
+async fn write(node: &Node, op: Op) -> Result<WithHeader<TxnReply>, Error> {
+    node.local().execute(Txn::of(op)).await
+}
+
 fn get(key: &str) -> RangeRequest {
     RangeRequest::new(KeyRange::Single(key.to_owned().into()))
 }
 
 async fn value(node: &Node, key: &str) -> Option<String> {
-    let reply = node.range(get(key)).await.unwrap().body;
+    let reply = node.local().range(get(key)).await.unwrap().body;
     reply.kvs.first().map(|kv| String::from_utf8_lossy(&kv.value).into_owned())
 }
 
@@ -69,13 +74,13 @@ async fn acknowledged_writes_survive_a_restart() {
     tokio::time::sleep(Duration::from_millis(1500)).await;
     assert!(node.has_leader(), "a single member stays leader without hearing from any peer");
     for i in 0..100 {
-        let response = node.put(put(&format!("k{i}"), "v")).await.unwrap();
+        let response = write(&node, Op::Put(put(&format!("k{i}"), "v"))).await.unwrap();
         assert_eq!(response.header.revision, Revision::new(i + 2));
     }
-    let lease = node.lease_grant(LeaseId::NONE, 100).await.unwrap().body;
-    node.put(Put { lease: lease.0, ..put("leased", "x") }).await.unwrap();
-    node.delete_range(DeleteRange { range: KeyRange::Single("k7".into()), prev_kv: false }).await.unwrap();
-    node.compact(Revision::new(50), true).await.unwrap();
+    let lease = node.local().lease_grant(LeaseId::NONE, 100).await.unwrap().body;
+    write(&node, Op::Put(Put { lease: lease.0, ..put("leased", "x") })).await.unwrap();
+    write(&node, Op::DeleteRange(DeleteRange { range: KeyRange::Single("k7".into()), prev_kv: false })).await.unwrap();
+    node.local().compact(Revision::new(50), true).await.unwrap();
     let hash = node.hash_kv(Revision::ZERO).await.unwrap().body;
     node.shutdown().await;
     drop(node);
@@ -84,11 +89,11 @@ async fn acknowledged_writes_survive_a_restart() {
     assert_eq!(value(&node, "k5").await.as_deref(), Some("v"));
     assert_eq!(value(&node, "k7").await, None);
     assert_eq!(node.hash_kv(Revision::ZERO).await.unwrap().body, hash);
-    let ttl = node.lease_time_to_live(lease.0, true).await.unwrap().body;
+    let ttl = node.local().lease_time_to_live(lease.0, true).await.unwrap().body;
     assert_eq!((ttl.granted_ttl_seconds, ttl.keys.len()), (100, 1));
     let old = RangeRequest { revision: Revision::new(10), ..get("k1") };
-    assert_eq!(node.range(old).await.unwrap_err(), Error::Rejected(Rejection::Compacted));
-    assert_eq!(node.put(put("after", "x")).await.unwrap().header.revision, Revision::new(104));
+    assert_eq!(node.local().range(old).await.unwrap_err(), Error::Rejected(Rejection::Compacted));
+    assert_eq!(write(&node, Op::Put(put("after", "x"))).await.unwrap().header.revision, Revision::new(104));
     node.shutdown().await;
 }
 
@@ -100,17 +105,17 @@ async fn queued_long_ranges_are_complete_and_from_one_revision() {
     // Three chunks.
     let value = "x".repeat(600 << 10);
     for number in 0..5 {
-        node.put(put(&format!("long/{number}"), &value)).await.unwrap();
+        write(&node, Op::Put(put(&format!("long/{number}"), &value))).await.unwrap();
     }
     let reads: Vec<_> = (0..24)
         .map(|_| {
             let node = Arc::clone(&node);
             let range = KeyRange::Interval { start: "long/".into(), end: "long0".into() };
-            tokio::spawn(async move { node.range(RangeRequest::new(range)).await })
+            tokio::spawn(async move { node.local().range(RangeRequest::new(range)).await })
         })
         .collect();
     for number in 0..20 {
-        node.put(put("long/4", &format!("{number}"))).await.unwrap();
+        write(&node, Op::Put(put("long/4", &format!("{number}")))).await.unwrap();
     }
     for read in reads {
         let response = read.await.unwrap().unwrap();
@@ -129,25 +134,25 @@ async fn the_response_size_limit_applies_to_reads_and_writes() {
     let node = start(&[config]).await.remove(0);
     let value = "x".repeat(600 << 10);
     for number in 0..4 {
-        node.put(put(&format!("long/{number}"), &value)).await.unwrap();
+        write(&node, Op::Put(put(&format!("long/{number}"), &value))).await.unwrap();
     }
     let range = KeyRange::Interval { start: "long/".into(), end: "long0".into() };
     let all = RangeRequest::new(range.clone());
     let sorted = RangeRequest { sort_order: SortOrder::Descend, ..all.clone() };
     let outcomes = [
-        node.range(all.clone()).await.map(drop),
-        node.range(sorted.clone()).await.map(drop),
-        node.txn(Txn::of(Op::Range(all))).await.map(drop),
-        node.delete_range(DeleteRange { range, prev_kv: true }).await.map(drop),
+        node.local().range(all.clone()).await.map(drop),
+        node.local().range(sorted.clone()).await.map(drop),
+        node.local().execute(Txn::of(Op::Range(all))).await.map(drop),
+        write(&node, Op::DeleteRange(DeleteRange { range, prev_kv: true })).await.map(drop),
     ];
     for outcome in outcomes {
         assert!(matches!(outcome, Err(Error::AnswerTooLarge { .. })), "{outcome:?}");
     }
-    let last = node.range(RangeRequest { limit: 3, ..sorted }).await.unwrap().body;
+    let last = node.local().range(RangeRequest { limit: 3, ..sorted }).await.unwrap().body;
     assert_eq!((last.kvs.len(), &last.kvs[0].key[..], last.count), (3, &b"long/3"[..], 4));
     let range = KeyRange::Interval { start: "long/1".into(), end: "long0".into() };
-    let (deleted, prev_kvs) = node.delete_range(DeleteRange { range, prev_kv: true }).await.unwrap().body;
-    assert_eq!((deleted, prev_kvs.len()), (3, 3));
+    let responses = write(&node, Op::DeleteRange(DeleteRange { range, prev_kv: true })).await.unwrap().body.responses;
+    assert!(matches!(&responses[..], [OpReply::DeleteRange { deleted: 3, prev_kvs, .. }] if prev_kvs.len() == 3));
     node.shutdown().await;
 }
 
@@ -158,10 +163,10 @@ async fn compaction_keeps_up_with_writes() {
     let config = configs(dir.path(), &[EngineKind::Redb]).remove(0);
     let config = Config { compaction_batch: 1, compaction_pause: Duration::from_millis(1), ..config };
     let node = start(&[config]).await.remove(0);
-    let puts = (0..600).map(|number| node.put(put(&format!("k{}", number % 300), "v")));
+    let puts = (0..600).map(|number| write(&node, Op::Put(put(&format!("k{}", number % 300), "v"))));
     assert!(futures::future::join_all(puts).await.iter().all(Result::is_ok));
-    let writes = async { while node.put(put("more", "v")).await.is_ok() {} };
-    let compaction = tokio::time::timeout(WAIT_TIMEOUT, node.compact(Revision::new(601), true));
+    let writes = async { while write(&node, Op::Put(put("more", "v"))).await.is_ok() {} };
+    let compaction = tokio::time::timeout(WAIT_TIMEOUT, node.local().compact(Revision::new(601), true));
     tokio::select! {
         () = writes => panic!("a write failed"),
         done = compaction => { done.expect("it keeps up").unwrap(); }
@@ -180,9 +185,9 @@ async fn the_engine_file_shrinks_after_a_compaction() {
         node.keyspace().put(format!("old/{number}"), large.clone()).await.unwrap();
     }
     let range = KeyRange::From { start: "old/".into() };
-    let deleted = node.delete_range(DeleteRange { range, prev_kv: false }).await.unwrap();
-    node.put(put("kept", "v")).await.unwrap();
-    node.compact(deleted.header.revision, true).await.unwrap();
+    let deleted = write(&node, Op::DeleteRange(DeleteRange { range, prev_kv: false })).await.unwrap();
+    write(&node, Op::Put(put("kept", "v"))).await.unwrap();
+    node.local().compact(deleted.header.revision, true).await.unwrap();
     eventually("the file to shrink", async || accept_if(node.status().db_size_bytes, |&size| size <= 8 << 20)).await;
     assert_eq!(value(&node, "kept").await.as_deref(), Some("v"));
     node.shutdown().await;
@@ -195,14 +200,14 @@ async fn writes_are_rejected_at_the_index_memory_limit_until_keys_are_deleted() 
     let node = start(&[config]).await.remove(0);
     let mut number = 0;
     // Long keys reach the limit in a few dozen fsyncs.
-    while node.put(put(&format!("k{number:0500}"), "v")).await.is_ok() {
+    while write(&node, Op::Put(put(&format!("k{number:0500}"), "v"))).await.is_ok() {
         number += 1;
     }
-    assert_eq!(node.put(put("k", "v")).await.unwrap_err(), Error::Rejected(Rejection::NoSpace));
+    assert_eq!(write(&node, Op::Put(put("k", "v"))).await.unwrap_err(), Error::Rejected(Rejection::NoSpace));
     let range = KeyRange::From { start: "k".into() };
-    let deleted = node.delete_range(DeleteRange { range, prev_kv: false }).await.unwrap();
-    node.compact(deleted.header.revision, true).await.unwrap();
-    eventually("the alarm to clear", async || node.put(put("k", "v")).await).await;
+    let deleted = write(&node, Op::DeleteRange(DeleteRange { range, prev_kv: false })).await.unwrap();
+    node.local().compact(deleted.header.revision, true).await.unwrap();
+    eventually("the alarm to clear", async || write(&node, Op::Put(put("k", "v"))).await).await;
     node.shutdown().await;
 }
 
@@ -211,16 +216,16 @@ async fn a_lease_stops_growing_while_its_expiry_still_fits_in_memory() {
     let dir = tempfile::tempdir().unwrap();
     let config = Config { index_bytes_max: 1_000_000, ..configs(dir.path(), &[EngineKind::Redb]).remove(0) };
     let node = start(&[config]).await.remove(0);
-    let lease = node.lease_grant(LeaseId::new(7), 600).await.unwrap().body.0;
+    let lease = node.local().lease_grant(LeaseId::new(7), 600).await.unwrap().body.0;
     // The index stores the common prefix once, but each tombstone would have its own copy.
     let leased = |number| Put { lease, ..put(&format!("{}{number}", "k".repeat(600)), "v") };
-    for outcome in futures::future::join_all((0..1100).map(|number| node.put(leased(number)))).await {
+    for outcome in futures::future::join_all((0..1100).map(|number| write(&node, Op::Put(leased(number))))).await {
         assert!(matches!(outcome, Ok(_) | Err(Error::Rejected(Rejection::NoSpace))), "{outcome:?}");
     }
-    eventually("the alarm", async || node.put(put("k", "v")).await.is_err()).await;
-    assert_eq!(node.put(leased(0)).await.unwrap_err(), Error::Rejected(Rejection::NoSpace));
-    node.lease_revoke(lease).await.unwrap();
-    eventually("the alarm to clear", async || node.put(put("k", "v")).await).await;
+    eventually("the alarm", async || write(&node, Op::Put(put("k", "v"))).await.is_err()).await;
+    assert_eq!(write(&node, Op::Put(leased(0))).await.unwrap_err(), Error::Rejected(Rejection::NoSpace));
+    node.local().lease_revoke(lease).await.unwrap();
+    eventually("the alarm to clear", async || write(&node, Op::Put(put("k", "v"))).await).await;
     node.shutdown().await;
 }
 
@@ -229,7 +234,7 @@ async fn concurrent_writes_cannot_all_claim_the_rest_of_a_quota() {
     let dir = tempfile::tempdir().unwrap();
     let config = Config { quota_bytes: 1_000_000, ..configs(dir.path(), &[EngineKind::Redb]).remove(0) };
     let node = start(&[config]).await.remove(0);
-    let puts = (0..40).map(|number| node.put(put(&number.to_string(), &"v".repeat(100_000))));
+    let puts = (0..40).map(|number| write(&node, Op::Put(put(&number.to_string(), &"v".repeat(100_000)))));
     let accepted = futures::future::join_all(puts).await.iter().flatten().count();
     assert!((1..=10).contains(&accepted), "{accepted}");
     node.shutdown().await;
@@ -252,7 +257,7 @@ async fn keyspaces_share_the_index_memory_and_the_largest_stops_first() {
     eventually("the alarm", async || large.put("k", "v").await.is_err()).await;
     assert_eq!(large.put("k", "v").await.unwrap_err(), Error::Rejected(Rejection::NoSpace));
     small.put("k", "v").await.unwrap();
-    node.put(put("k", "v")).await.unwrap();
+    write(&node, Op::Put(put("k", "v"))).await.unwrap();
     drop(small);
     node.delete_keyspace("small").await.unwrap();
     eventually("the alarm to clear", async || large.put("k", "v").await).await;
@@ -264,18 +269,18 @@ async fn a_stalled_range_reader_does_not_block_compaction() {
     let dir = tempfile::tempdir().unwrap();
     let node = start(&configs(dir.path(), &[EngineKind::Redb])).await.remove(0);
     for number in 0..4 {
-        node.put(put(&format!("k{number}"), "v")).await.unwrap();
+        write(&node, Op::Put(put(&format!("k{number}"), "v"))).await.unwrap();
     }
     let everything = RangeRequest::new(KeyRange::From { start: "k".into() });
-    let mut reader = node.range_chunks(everything).await.unwrap();
+    let mut reader = node.local().range_chunks(everything).await.unwrap();
     let compact = async |revision: Revision| {
-        let compacted = tokio::time::timeout(WAIT_TIMEOUT, node.compact(revision, true)).await;
+        let compacted = tokio::time::timeout(WAIT_TIMEOUT, node.local().compact(revision, true)).await;
         compacted.expect("compaction is not blocked").unwrap();
     };
     assert_eq!(reader.next_chunk(1, 1 << 20).unwrap().kvs.len(), 1);
     compact(reader.header().revision).await;
     assert_eq!(reader.next_chunk(1, 1 << 20).unwrap().kvs.len(), 1, "its own revision is still there");
-    compact(node.put(put("k3", "w")).await.unwrap().header.revision).await;
+    compact(write(&node, Op::Put(put("k3", "w"))).await.unwrap().header.revision).await;
     assert_eq!(reader.next_chunk(1, 1 << 20).unwrap_err(), Error::Rejected(Rejection::Compacted));
     node.shutdown().await;
 }
@@ -286,7 +291,7 @@ async fn three_nodes_of_different_engines_agree_and_survive_the_loss_of_the_lead
     let configs = configs(dir.path(), &[EngineKind::Redb, EngineKind::Sled, EngineKind::Redb]);
     let mut nodes = start(&configs).await;
     for (i, node) in nodes.iter().enumerate() {
-        node.put(put(&format!("from{i}"), "x")).await.unwrap();
+        write(&node, Op::Put(put(&format!("from{i}"), "x"))).await.unwrap();
         // Written through one member, read through every other.
         for other in &nodes {
             assert_eq!(value(other, &format!("from{i}")).await.as_deref(), Some("x"));
@@ -305,7 +310,7 @@ async fn three_nodes_of_different_engines_agree_and_survive_the_loss_of_the_lead
     lost.shutdown().await;
     drop(lost);
     for node in &nodes {
-        node.put(put("after", "loss")).await.unwrap();
+        write(&node, Op::Put(put("after", "loss"))).await.unwrap();
         assert_eq!(value(node, "after").await.as_deref(), Some("loss"));
     }
     nodes.push(start(&configs[at..=at]).await.remove(0));
@@ -347,7 +352,7 @@ async fn a_watch_on_a_follower_sees_every_change_once() {
         prev_kv: true,
     });
     for i in 0..50 {
-        nodes[i % 3].put(put("k", &i.to_string())).await.unwrap();
+        write(&nodes[i % 3], Op::Put(put("k", &i.to_string()))).await.unwrap();
     }
     let mut seen = Vec::new();
     while seen.len() < 50 {
@@ -368,18 +373,18 @@ async fn a_watch_on_a_follower_sees_every_change_once() {
 async fn leases_expire_and_delete_their_keys() {
     let dir = tempfile::tempdir().unwrap();
     let nodes = start(&configs(dir.path(), &[EngineKind::Redb; 3])).await;
-    let (id, ttl) = nodes[0].lease_grant(LeaseId::NONE, 1).await.unwrap().body;
+    let (id, ttl) = nodes[0].local().lease_grant(LeaseId::NONE, 1).await.unwrap().body;
     assert_eq!(ttl, 5, "raised to the minimum");
     for (i, node) in nodes.iter().enumerate() {
-        node.put(Put { lease: id, ..put(&format!("l{i}"), "x") }).await.unwrap();
+        write(&node, Op::Put(Put { lease: id, ..put(&format!("l{i}"), "x") })).await.unwrap();
     }
     tokio::time::sleep(Duration::from_secs(1)).await;
     let renewed = tokio::time::Instant::now();
-    assert_eq!(nodes[1].lease_keep_alive(id).await.unwrap().body, 5);
+    assert_eq!(nodes[1].local().lease_keep_alive(id).await.unwrap().body, 5);
     eventually("the lease to expire", async || value(&nodes[2], "l0").await.is_none()).await;
     assert!(renewed.elapsed() >= Duration::from_secs(5), "expired early: after {:?}", renewed.elapsed());
     assert_eq!(value(&nodes[0], "l2").await, None, "all keys in one revision");
-    assert_eq!(nodes[0].lease_keep_alive(id).await.unwrap().body, 0);
+    assert_eq!(nodes[0].local().lease_keep_alive(id).await.unwrap().body, 0);
     for node in &nodes {
         node.shutdown().await;
     }
@@ -392,15 +397,15 @@ async fn a_lease_is_reported_gone_only_after_its_keys_are_deleted() {
     const LEASES: i64 = 1200;
     let dir = tempfile::tempdir().unwrap();
     let node = start(&configs(dir.path(), &[EngineKind::Redb])).await.remove(0);
-    let grants = (1..=LEASES).map(|id| node.lease_grant(LeaseId::new(id), 2));
+    let grants = (1..=LEASES).map(|id| node.local().lease_grant(LeaseId::new(id), 2));
     for granted in futures::future::join_all(grants).await {
         assert_eq!(granted.unwrap().body.1, 2);
     }
     let due = tokio::time::Instant::now() + Duration::from_secs(2);
     let last = LeaseId::new(LEASES);
-    node.put(Put { lease: last, ..put("held", "x") }).await.unwrap();
+    write(&node, Op::Put(Put { lease: last, ..put("held", "x") })).await.unwrap();
     tokio::time::sleep_until(due + Duration::from_millis(300)).await;
-    assert_eq!(node.lease_keep_alive(last).await.unwrap().body, 0);
+    assert_eq!(node.local().lease_keep_alive(last).await.unwrap().body, 0);
     assert_eq!(value(&node, "held").await, None);
     node.shutdown().await;
 }
@@ -422,7 +427,7 @@ async fn a_blocked_caller_runtime_does_not_stop_replication() {
     let nodes = start(&configs(dir.path(), &[EngineKind::Redb, EngineKind::Redb, EngineKind::Redb])).await;
     let use_every_member = async {
         for (number, node) in nodes.iter().enumerate() {
-            node.put(put("k", &number.to_string())).await.unwrap();
+            write(&node, Op::Put(put("k", &number.to_string()))).await.unwrap();
             assert_eq!(value(&nodes[(number + 1) % 3], "k").await, Some(number.to_string()));
         }
     };
@@ -605,7 +610,7 @@ async fn start_one_of_two(dir: &Path) -> (Node, Config) {
     let all = configs(dir, &[EngineKind::Redb; 2]);
     let first = Config { initial_cluster: all[0].initial_cluster[..1].to_vec(), ..all[0].clone() };
     let node = start(&[first]).await.remove(0);
-    node.put(put("before", "x")).await.unwrap();
+    write(&node, Op::Put(put("before", "x"))).await.unwrap();
     (node, Config { initial_cluster_state: InitialClusterState::Existing, ..all[1].clone() })
 }
 
@@ -646,7 +651,7 @@ async fn a_member_starts_when_its_log_conflicts_with_its_last_applied_entry() {
     let configs = configs(dir.path(), &[EngineKind::Redb]);
     for value in ["one", "two"] {
         let node = start(&configs).await.remove(0);
-        node.put(put("k", value)).await.unwrap();
+        write(&node, Op::Put(put("k", value))).await.unwrap();
         node.shutdown().await;
     }
     crate::log_edit::write_entry(&configs[0].data_dir, |term, index| LogEntry {
@@ -658,7 +663,7 @@ async fn a_member_starts_when_its_log_conflicts_with_its_last_applied_entry() {
     for after in ["three", "four"] {
         let node = start(&configs).await.remove(0);
         assert_eq!(value(&node, "k").await.as_deref(), Some("two"));
-        node.put(put("after", after)).await.unwrap();
+        write(&node, Op::Put(put("after", after))).await.unwrap();
         node.shutdown().await;
     }
     let node = start(&configs).await.remove(0);
@@ -676,7 +681,7 @@ async fn a_lost_engine_fails_startup_with_recovery_advice() {
     // Write until the first segment has been purged.
     let log = configs[0].data_dir.join("wal").join(format!("{:016x}.wal", 1));
     eventually("the log to be purged", async || {
-        node.put(put("k", &value)).await.unwrap();
+        write(&node, Op::Put(put("k", &value))).await.unwrap();
         !log.exists()
     })
     .await;
@@ -731,7 +736,7 @@ async fn two_members_cannot_share_a_wal_directory() {
     let node = start(std::slice::from_ref(&first)).await.remove(0);
     let Err(Error::Fatal(text)) = Node::start(second).await else { panic!("startup should fail") };
     assert!(text.contains("the write-ahead log is in use by another process"), "{text}");
-    node.put(put("k", "v")).await.unwrap();
+    write(&node, Op::Put(put("k", "v"))).await.unwrap();
     node.shutdown().await;
     drop(node);
     let node = start(&[first]).await.remove(0);
@@ -820,14 +825,14 @@ async fn a_large_reply_shows_the_state_within_its_transaction() {
     let node = start(&configs(dir.path(), &[EngineKind::Redb])).await.remove(0);
     let value = "x".repeat(1 << 20);
     for number in 0..6 {
-        node.put(put(&format!("long/{number}"), &value)).await.unwrap();
+        write(&node, Op::Put(put(&format!("long/{number}"), &value))).await.unwrap();
     }
     let range = KeyRange::Interval { start: "long/".into(), end: "long0".into() };
     let old = KeyRange::Interval { start: "long/".into(), end: "long/6".into() };
     let all = Op::Range(RangeRequest::new(range));
     let delete = Op::DeleteRange(DeleteRange { range: old, prev_kv: true });
     let txn = Txn { success: vec![Op::Put(put("long/new", "v")), all.clone(), delete, all], ..Txn::default() };
-    let response = node.txn(txn).await.unwrap();
+    let response = node.local().execute(txn).await.unwrap();
     let sizes = response.body.responses.iter().map(|reply| match reply {
         quorate_core::OpReply::Range { reply, .. } => reply.kvs.iter().map(|kv| kv.value.len()).sum(),
         quorate_core::OpReply::DeleteRange { prev_kvs, .. } => prev_kvs.iter().map(|kv| kv.value.len()).sum(),
@@ -845,13 +850,14 @@ async fn a_write_whose_reply_outgrows_the_limit_in_flight_is_applied_without_it(
     let node = start(&[config]).await.remove(0);
     let value = "x".repeat(1 << 20);
     let range = KeyRange::Interval { start: "long/".into(), end: "long0".into() };
-    let puts = futures::future::join_all((0..6).map(|number| node.put(put(&format!("long/{number}"), &value))));
+    let puts =
+        futures::future::join_all((0..6).map(|number| write(&node, Op::Put(put(&format!("long/{number}"), &value)))));
     let delete = Txn::of(Op::DeleteRange(DeleteRange { range: range.clone(), prev_kv: true }));
     // The runtime has one thread, so all seven are queued in this order before the first is proposed.
-    let (puts, deleted) = futures::future::join(puts, node.txn_or_drop_reply(delete)).await;
+    let (puts, deleted) = futures::future::join(puts, node.local().execute_or_drop_reply(delete)).await;
     assert!(puts.iter().all(Result::is_ok));
     assert!(deleted.unwrap().body.is_none());
-    assert_eq!(node.range(RangeRequest::new(range)).await.unwrap().body.count, 0);
+    assert_eq!(node.local().range(RangeRequest::new(range)).await.unwrap().body.count, 0);
     node.shutdown().await;
 }
 
@@ -970,7 +976,7 @@ mod slow {
         let configs = configs(dir.path(), &[EngineKind::Redb; 2]);
         let mut nodes = start(&configs).await;
         let offline = nodes.iter().position(|node| !node.leads()).unwrap();
-        let (id, ttl) = nodes[offline].lease_grant(LeaseId::NONE, 5).await.unwrap().body;
+        let (id, ttl) = nodes[offline].local().lease_grant(LeaseId::NONE, 5).await.unwrap().body;
         nodes.remove(offline).shutdown().await;
         let leader = nodes.remove(0);
         tokio::time::sleep(Duration::from_secs(6)).await;
@@ -1015,16 +1021,16 @@ mod slow {
         let node = start(&[config]).await.remove(0);
         let delete = |start: &'static str, end: &'static str| {
             let range = KeyRange::Interval { start: start.into(), end: end.into() };
-            node.delete_range(DeleteRange { range, prev_kv: false })
+            write(&node, Op::DeleteRange(DeleteRange { range, prev_kv: false }))
         };
         for key in ["few/1", "few/2"] {
-            node.put(put(key, "")).await.unwrap();
+            write(&node, Op::Put(put(key, ""))).await.unwrap();
         }
         // Fill the index until it raises NOSPACE, which leaves deleting as the only way out.
         let mut keys = 0;
         loop {
             let puts = (keys..keys + 100).map(|number| Op::Put(put(&format!("{}/{number}", number % 10), "")));
-            match node.txn(Txn { success: puts.collect(), ..Txn::default() }).await {
+            match node.local().execute(Txn { success: puts.collect(), ..Txn::default() }).await {
                 Ok(_) => keys += 100,
                 Err(error) => break assert_eq!(error, Error::Rejected(Rejection::NoSpace)),
             }

@@ -3,4 +3,5 @@
 mod cluster;
 mod embedding;
 mod log_edit;
+mod old_members;
 mod validation;

@@ -39,7 +39,7 @@ fn comparing(key: &'static str, value_bytes: usize) -> Txn {
 }
 
 async fn keys(node: &Node) -> Vec<Bytes> {
-    let reply = node.range(RangeRequest::new(KeyRange::From { start: Bytes::new() })).await.unwrap();
+    let reply = node.local().range(RangeRequest::new(KeyRange::From { start: Bytes::new() })).await.unwrap();
     reply.body.kvs.into_iter().map(|kv| kv.key).collect()
 }
 
@@ -61,16 +61,16 @@ async fn invalid_requests_are_rejected_and_change_nothing() {
         (comparing("k", 2 << 20), Rejection::RequestTooLarge),
         (Txn::of(Op::Put(ignoring)), Rejection::ValueProvided),
     ] {
-        assert_eq!(node.txn(txn).await.unwrap_err(), Error::Rejected(expected));
+        assert_eq!(node.local().execute(txn).await.unwrap_err(), Error::Rejected(expected));
     }
-    assert_eq!(node.put(Put::default()).await.unwrap_err(), Rejection::EmptyKey.into());
-    assert_eq!(node.range(RangeRequest::new(empty())).await.unwrap_err(), Rejection::EmptyKey.into());
-    assert_eq!(node.range_chunks(RangeRequest::new(empty())).await.err(), Some(Rejection::EmptyKey.into()));
+    assert_eq!(node.local().execute(Txn::of(Op::Put(Put::default()))).await.unwrap_err(), Rejection::EmptyKey.into());
+    assert_eq!(node.local().range(RangeRequest::new(empty())).await.unwrap_err(), Rejection::EmptyKey.into());
+    assert_eq!(node.local().range_chunks(RangeRequest::new(empty())).await.err(), Some(Rejection::EmptyKey.into()));
     let unnamed = AuthCommand::UserAdd { user: String::new(), password: None };
     assert_eq!(node.auth_change(unnamed).await.unwrap_err(), Rejection::UserEmpty.into());
     assert_eq!(node.status().revision, Revision::new(1));
 
-    node.txn(nested(TXN_DEPTH_MAX, "deepest")).await.unwrap();
+    node.local().execute(nested(TXN_DEPTH_MAX, "deepest")).await.unwrap();
     assert_eq!(keys(&node).await, ["deepest"]);
     node.shutdown().await;
 }
@@ -80,8 +80,8 @@ async fn a_command_too_large_for_the_log_is_rejected_whatever_the_configured_lim
     let dir = tempfile::tempdir().unwrap();
     let node = start(Config { request_bytes_max: usize::MAX, ..config(dir.path()) }).await;
     let too_large = comparing("k", RECORD_BODY_BYTES_MAX as usize);
-    assert_eq!(node.txn(too_large).await.unwrap_err(), Rejection::RequestTooLarge.into());
-    node.txn(Txn::of(put("k"))).await.unwrap();
+    assert_eq!(node.local().execute(too_large).await.unwrap_err(), Rejection::RequestTooLarge.into());
+    node.local().execute(Txn::of(put("k"))).await.unwrap();
     node.shutdown().await;
 }
 
@@ -102,7 +102,7 @@ async fn a_log_with_unvalidated_commands_opens_and_keeps_its_other_writes() {
     // The first start replays the log. The second reads the result from the engine.
     for _ in 0..2 {
         let node = start(config(dir.path())).await;
-        node.txn(Txn::of(put("z"))).await.unwrap();
+        node.local().execute(Txn::of(put("z"))).await.unwrap();
         assert_eq!(keys(&node).await, ["", "a", "twice", "z"]);
         node.shutdown().await;
     }

@@ -126,7 +126,7 @@ fn describe(keyspace: &KeyspaceRecovery) -> impl Iterator<Item = String> {
         format!("keeps revision {revision} of {source}, and is not recovered yet")
     };
     let sides = keyspace.sides.iter();
-    let sides = sides.map(|side| format!("side {} on {}: {}", side.label(), side.members.join(", "), side.description));
+    let sides = sides.map(|side| format!("side {} on {}: {}", side.name, side.members.join(", "), side.description));
     std::iter::once(outcome).chain(sides).chain(keyspace.warnings.iter().cloned())
 }
 

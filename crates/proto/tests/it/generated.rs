@@ -40,14 +40,13 @@ const FILES: &[&str] = &[
 
 /// Each file in `generated/`, and the output of [`generate`] that it is.
 const OUTPUTS: &[(&str, &str)] = &[
-    ("etcdserverpb.rs", "released/etcdserverpb.rs"),
-    ("mvccpb.rs", "released/mvccpb.rs"),
-    ("authpb.rs", "released/authpb.rs"),
-    ("v3lockpb.rs", "released/v3lockpb.rs"),
-    ("v3electionpb.rs", "released/v3electionpb.rs"),
-    ("health.rs", "released/grpc.health.v1.rs"),
+    ("etcdserverpb.rs", "etcd/etcdserverpb.rs"),
+    ("mvccpb.rs", "etcd/mvccpb.rs"),
+    ("authpb.rs", "etcd/authpb.rs"),
+    ("v3lockpb.rs", "etcd/v3lockpb.rs"),
+    ("v3electionpb.rs", "etcd/v3electionpb.rs"),
+    ("health.rs", "etcd/grpc.health.v1.rs"),
     ("quorate_v1.rs", "current/quorate.v1.rs"),
-    ("peer_v1.rs", "released/quorate.peer.v1.rs"),
     ("peer.rs", "current/quorate.peer.v1.rs"),
     ("autopilot_v1.rs", "current/quorate.autopilot.v1.rs"),
     ("fleet_v1.rs", "fleet/quorate.fleet.v1.rs"),
@@ -66,61 +65,6 @@ const NON_EXHAUSTIVE: &[&str] = &[
     "quorate/v1/keyspaces.proto",
     "quorate/v1/recovery.proto",
 ];
-
-/// Fields that the peer protocol gained after its Rust types were released. Those types are exhaustive, so `peer_v1`
-/// omits these fields, and members use `peer`.
-const LATER_PEER_FIELDS: &[(&str, &str)] = &[
-    ("StatusRequest", "with_report"),
-    ("MemberStatus", "report"),
-    ("Hello", "tunnel"),
-    ("SnapshotBegin", "resume"),
-    ("SnapshotReply", "records"),
-    ("SnapshotReply", "accepts_compressed"),
-    ("PullBegin", "accepts_compressed"),
-    ("Request", "fleet"),
-    ("Response", "fleet"),
-    ("Node", "replica"),
-    ("Node", "catalog_only"),
-    ("Append", "catalog_only"),
-    ("AppendReply", "needs_snapshot"),
-    ("PullBegin", "member_id"),
-    ("ClusterInfoReply", "is_encrypted"),
-    ("Hello", "mark"),
-    ("Hello", "known_mark"),
-    ("HelloReply", "mark"),
-    ("HelloReply", "known_mark"),
-    ("Request", "wal_position"),
-    ("Response", "wal_position"),
-    ("Hello", "compression"),
-    ("HelloReply", "compression"),
-    ("MemberStatus", "compression"),
-    ("Request", "term_check"),
-    ("Response", "term"),
-    ("ReadIndex", "reader"),
-    ("StatusRequest", "with_activity"),
-    ("MemberStatus", "activity"),
-    ("MemberStatus", "supports_request_ids"),
-    ("MemberStatus", "has_spare_disk"),
-    ("Request", "leader_durable"),
-    ("Response", "leader_durable"),
-    ("Hello", "timeline"),
-    ("Request", "recovery"),
-    ("Response", "recovery"),
-    ("Append", "standing"),
-    ("AppendReply", "refused"),
-    ("VoteRequest", "standing"),
-    ("Response", "cannot_dial_back"),
-    ("SnapshotBegin", "revision_times"),
-    ("PullBeginReply", "revision_times"),
-    ("MemberStatus", "is_newer_than_0_4"),
-];
-
-/// Messages that only those fields use.
-const LATER_PEER_MESSAGES: &[&str] =
-    &["DiskMark", "Compression", "TermCheck", "ReplicaTerm", "LeaderDurable", "LeaderDurableReply"];
-
-/// The number of fields in the peer protocol of 0.1.0.
-const RELEASED_PEER_FIELD_COUNT: usize = 141;
 
 #[test]
 fn the_generated_code_is_current() -> Result<(), Box<dyn Error>> {
@@ -146,7 +90,7 @@ fn generate(out: &Path) -> Result<(), Box<dyn Error>> {
     write_descriptor_set(out, descriptors.clone())?;
     let descriptors = with_rust_names(descriptors);
 
-    generator(out, "released")?.compile_fds(without_later_peer_fields(descriptors.clone()))?;
+    generator(out, "etcd")?.compile_fds(descriptors.clone())?;
 
     // The generator assumes a module per package level, so Quorate's packages need explicit paths to etcd's types.
     let files = descriptors.file.iter().filter(|file| NON_EXHAUSTIVE.contains(&file.name()));
@@ -173,23 +117,6 @@ fn generator(out: &Path, directory: &str) -> Result<tonic_prost_build::Builder, 
     let directory = out.join(directory);
     fs::create_dir_all(&directory)?;
     Ok(tonic_prost_build::configure().out_dir(directory).build_transport(false).bytes(".").emit_rerun_if_changed(false))
-}
-
-/// Later fields must come last in their message, and later messages in the file, because comments are matched to them
-/// by position.
-fn without_later_peer_fields(mut descriptors: FileDescriptorSet) -> FileDescriptorSet {
-    let files = descriptors.file.iter_mut().filter(|file| file.package() == "quorate.peer.v1");
-    let mut kept = 0;
-    for file in files {
-        file.message_type.retain(|message| !LATER_PEER_MESSAGES.contains(&message.name()));
-        for message in &mut file.message_type {
-            let name = message.name().to_owned();
-            message.field.retain(|field| !LATER_PEER_FIELDS.contains(&(&name, field.name())));
-            kept += message.field.len();
-        }
-    }
-    assert_eq!(kept, RELEASED_PEER_FIELD_COUNT, "list each new field of peer.proto in LATER_PEER_FIELDS");
-    descriptors
 }
 
 /// Writes the descriptor set for reflection, with the original field names and without comments.

@@ -56,7 +56,7 @@ impl Tokens {
                 Ok(response.map(|response| (response.header, format!("{secret}.{}", response.body))))
             }
             Self::Jwt(jwt) => {
-                Ok(Ok((node.header(), jwt.sign(user, auth.revision(), keyspace_claim(node).as_deref())?)))
+                Ok(Ok((node.local().header(), jwt.sign(user, auth.revision(), keyspace_claim(node).as_deref())?)))
             }
         }
     }

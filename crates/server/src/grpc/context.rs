@@ -170,7 +170,7 @@ impl RequestContext {
     /// Waits briefly for the latest auth state. If that times out, the local state decides.
     async fn try_catch_up(&self) {
         if self.system.has_leader() {
-            let _ = Box::pin(tokio::time::timeout(self.catch_up_timeout(), self.system.catch_up())).await;
+            let _ = Box::pin(tokio::time::timeout(self.catch_up_timeout(), self.system.local().catch_up())).await;
         }
     }
 

@@ -210,7 +210,7 @@ async fn probe_read(node: &Node) -> Result<(), Error> {
         return Ok(());
     }
     let key = KeyRange::Single(Bytes::from_static(b"\0"));
-    match node.range(RangeRequest { keys_only: true, serializable: true, ..RangeRequest::new(key) }).await {
+    match node.local().range(RangeRequest { keys_only: true, serializable: true, ..RangeRequest::new(key) }).await {
         Ok(_) | Err(Error::NotSupportedForLearner) => Ok(()),
         Err(error) => Err(error),
     }
@@ -227,7 +227,7 @@ async fn check_not_lost(node: &Node, query: &Query) -> Result<(), String> {
 async fn check_read(node: &Node, serializable: bool) -> Result<(), String> {
     with_check_timeout(async {
         if !serializable {
-            node.catch_up().await?;
+            node.local().catch_up().await?;
         }
         probe_read(node).await
     })

@@ -2,7 +2,7 @@
 
 use crate::harness::{TestServer, outcome, start};
 use quorate_core::auth::PasswordHash;
-use quorate_core::{AuthCommand, KeyRange, LeaseId, Put, Rejection};
+use quorate_core::{AuthCommand, KeyRange, LeaseId, Op, Put, Rejection, Txn};
 use quorate_proto::authpb;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::auth_client::AuthClient;
@@ -318,7 +318,12 @@ impl TestServer {
     }
 
     async fn write(&self, key: &'static str) {
-        self.server.node().put(Put { key: key.into(), ..Default::default() }).await.unwrap();
+        self.server
+            .node()
+            .local()
+            .execute(Txn::of(Op::Put(Put { key: key.into(), ..Default::default() })))
+            .await
+            .unwrap();
     }
 
     async fn open_watch(&self, token: Option<&str>, key: &'static str) -> tonic::Streaming<pb::WatchResponse> {
@@ -423,7 +428,7 @@ async fn a_snapshot_ends_when_its_user_loses_the_root_role() {
         let mut value = vec![0; 1 << 20];
         rand::fill(&mut value[..]);
         let put = Put { key: key.to_string().into(), value: value.into(), ..Default::default() };
-        server.server.node().put(put).await.unwrap();
+        server.server.node().local().execute(Txn::of(Op::Put(put))).await.unwrap();
     }
     let request = with_token(Some(&server.token("ann").await), pb::SnapshotRequest {});
     let mut chunks = server.maintenance().await.snapshot(request).await.unwrap().into_inner();
@@ -474,7 +479,7 @@ impl TestServer {
     async fn with_leases() -> Self {
         let server = Self::with_users(&[]).await;
         for id in [LEASE_OF_ANN, LEASE_WITHOUT_KEYS] {
-            server.server.node().lease_grant(LeaseId::new(id), 600).await.unwrap();
+            server.server.node().local().lease_grant(LeaseId::new(id), 600).await.unwrap();
         }
         server.attach("a/lock").await;
         server
@@ -482,7 +487,7 @@ impl TestServer {
 
     async fn attach(&self, key: &'static str) {
         let put = Put { key: key.into(), lease: LeaseId::new(LEASE_OF_ANN), ..Default::default() };
-        self.server.node().put(put).await.unwrap();
+        self.server.node().local().execute(Txn::of(Op::Put(put))).await.unwrap();
     }
 
     async fn open_keep_alive(&self, token: Option<&str>) -> impl use<> + AsyncFnMut() -> String {
@@ -520,7 +525,10 @@ async fn renewing_needs_write_permission_and_listing_needs_read_permission() {
             assert_eq!([renewed, listed], allowed.map(|ok| if ok { "ok" } else { DENIED }), "gRPC: {user}, {key}");
 
             let node = server.server.node().on_behalf_of(server.server.node().auth().authenticated_caller(user));
-            let errors = [node.lease_keep_alive(LeaseId::new(LEASE_OF_ANN)).await.err(), node.leases().await.err()];
+            let errors = [
+                node.local().lease_keep_alive(LeaseId::new(LEASE_OF_ANN)).await.err(),
+                node.local().leases().await.err(),
+            ];
             let expected = allowed.map(|ok| (!ok).then(|| Rejection::PermissionDenied.into()));
             assert_eq!(errors, expected, "embedded: {user}, {key}");
 
@@ -545,7 +553,7 @@ async fn a_denied_renewal_follows_the_earlier_responses_and_does_not_extend_the_
     }
     assert_eq!(outcome(responses.message().await), DENIED);
     assert_eq!((server.open_keep_alive(Some(&server.token("bob").await)).await)().await, DENIED);
-    let by_expiry = server.server.node().leases().await.unwrap().body;
+    let by_expiry = server.server.node().local().leases().await.unwrap().body;
     assert_eq!(by_expiry, [LEASE_OF_ANN, LEASE_WITHOUT_KEYS].map(LeaseId::new));
     server.server.shutdown().await;
 }

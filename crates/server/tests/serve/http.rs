@@ -92,7 +92,7 @@ async fn a_compressed_metrics_page_has_a_content_length() {
 async fn an_alarm_makes_the_member_unhealthy_unless_it_is_excluded() {
     let server = start(&[]).await;
     let node = server.server.node();
-    let alarm = quorate_core::Alarm { member: node.header().member_id, kind: quorate_core::AlarmKind::NoSpace };
+    let alarm = quorate_core::Alarm { member: node.local().header().member_id, kind: quorate_core::AlarmKind::NoSpace };
     node.alarm_set(alarm, true).await.unwrap();
     let response = server.http("GET", "/health").await;
     assert_eq!(

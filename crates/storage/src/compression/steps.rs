@@ -7,7 +7,7 @@ use crate::engine::bulk::useful_threads;
 use crate::engine::get_each;
 use crate::keys::Keys;
 use crate::maintenance::Persistence;
-use crate::rows::{self, Compressed, Format, GroupState};
+use crate::rows::{self, Compressed, GroupState};
 use crate::store::Generation;
 use crate::{Batch, Progress, Result, Store};
 use bytes::Bytes;
@@ -45,12 +45,6 @@ impl Store {
     #[doc(hidden)]
     pub fn compress_on_all_cores(&self) {
         self.persistence.lock().compression_threads = useful_threads(self.engine.as_ref());
-    }
-
-    /// Whether the rows have a format that allows compression, as they do once it has been on.
-    /// Waits for the running maintenance step.
-    pub fn has_compressed(&self) -> bool {
-        self.persistence.lock().format >= Format::Compressed
     }
 
     /// The number of compression dictionaries. Waits for the running maintenance step.

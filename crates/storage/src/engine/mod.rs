@@ -29,7 +29,6 @@ pub use self::panic_guard::is_panic_guarded;
 pub use self::redb::RedbEngine;
 #[cfg(feature = "sled")]
 pub use self::sled::SledEngine;
-pub use crate::released::{Tell, is_shielded};
 
 use crate::EngineError;
 use bytes::Bytes;

@@ -12,7 +12,7 @@ use crate::times::RevisionTimes;
 use crate::{ReadView, Result, Store, rows};
 use bytes::Bytes;
 use quorate_compression::Dictionary;
-use quorate_core::{Record, Rev, Revision, codec};
+use quorate_core::{Record, Rev, Revision};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -105,10 +105,10 @@ impl Exporter {
         self.check_complete_if(records.is_empty()).map(|()| records)
     }
 
-    /// Like [`Exporter::next`], as items for [`Installer::push_encoded`](crate::Installer::push_encoded). With
-    /// `keeps_compressed`, they include dictionaries and compressed records, which version 0.2.0 cannot read.
+    /// Like [`Exporter::next`], as items for [`Installer::push_encoded`](crate::Installer::push_encoded). They
+    /// include dictionaries and compressed records.
     #[doc(hidden)]
-    pub fn next_encoded(&mut self, bytes_max: usize, keeps_compressed: bool) -> Result<Vec<Bytes>> {
+    pub fn next_encoded(&mut self, bytes_max: usize) -> Result<Vec<Bytes>> {
         let mut items = Items::default();
         let mut plain_bytes = 0;
         while items.bytes().max(plain_bytes / EXPANSION_MAX) < bytes_max
@@ -119,12 +119,6 @@ impl Exporter {
                 items.push_record(rows::encoded_record(&raw.content));
                 continue;
             };
-            if !keeps_compressed {
-                let mut encoded = Vec::new();
-                codec::encode_record(&self.decode(raw)?, &mut encoded);
-                items.push_record(&encoded);
-                continue;
-            }
             // An ID is used again after compression was turned off and on.
             if let Some(dictionary) = raw.dictionary
                 && self.sent.get(&id).is_none_or(|sent| !Arc::ptr_eq(sent, &dictionary))
@@ -137,7 +131,7 @@ impl Exporter {
         self.check_complete_if(items.bytes() == 0).map(|()| items.finish())
     }
 
-    /// Skips the next record without decompressing it. Returns its revision and the size that [`codec`] gives it.
+    /// Skips the next record without decompressing it. Returns its revision and the size that [`codec`](quorate_core::codec) gives it.
     #[doc(hidden)]
     pub fn next_size(&mut self) -> Result<Option<(Rev, usize)>> {
         let size = self.next_record()?.map(|raw| (raw.rev, raw.plain_bytes().saturating_sub(rows::RECORD_FLAG_BYTES)));

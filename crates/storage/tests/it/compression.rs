@@ -94,7 +94,7 @@ fn existing_records_are_converted_both_ways_and_keep_their_uncompressed_size() {
             Fixture::new(open_engine(kind, dir.path(), EngineConfig::with_cache(1 << 20)).unwrap(), false);
         (0..8).for_each(|_| fixture.put(1));
         let (plain_bytes, _) = fixture.sizes();
-        assert!(!fixture.store.has_compressed());
+        assert!(!fixture.store.is_compressing());
         for is_enabled in [true, false] {
             fixture.store.set_compression(is_enabled).unwrap();
             // A restart in the middle continues the conversion.
@@ -148,7 +148,7 @@ fn a_snapshot_is_compressed_as_it_is_installed_even_if_that_is_turned_on_meanwhi
 fn transfer(export: &mut Exporter, installer: &mut Installer, mut proceeds: impl FnMut() -> bool) -> u64 {
     let mut bytes = 0;
     while proceeds()
-        && let items = export.next_encoded(2000, true).unwrap()
+        && let items = export.next_encoded(2000).unwrap()
         && !items.is_empty()
     {
         items.iter().for_each(|item| installer.push_encoded(item).unwrap());
@@ -170,7 +170,7 @@ fn records_travel_as_they_are_stored_also_if_the_transfer_is_resumed() {
         let received = export.position();
         assert_eq!(received.records(), installer.records());
         // The connection loses the rest, with the second dictionary.
-        export.next_encoded(usize::MAX, true).unwrap();
+        export.next_encoded(usize::MAX).unwrap();
         export.seek(received);
         bytes += transfer(&mut export, &mut installer, || true);
         installer.finish(export.meta()).unwrap();
@@ -188,21 +188,12 @@ fn records_travel_as_they_are_stored_also_if_the_transfer_is_resumed() {
 }
 
 #[test]
-fn an_earlier_version_receives_plain_records() {
-    let mut source = Fixture::in_memory(true);
-    (0..3).for_each(|_| source.put(1));
-    let items = source.store.export().next_encoded(usize::MAX, false).unwrap();
-    let records: Vec<_> = items.into_iter().map(|item| quorate_core::codec::decode_record(item).unwrap()).collect();
-    assert!(records == source.model.records);
-}
-
-#[test]
 fn records_whose_dictionary_does_not_fit_are_compressed_again() {
     let [mut source, mut target] = [true, true].map(Fixture::in_memory);
     (0..3).for_each(|_| source.put(1));
     let mut export = source.store.export();
     let mut installer = target.store.begin_install().unwrap();
-    let items = export.next_encoded(usize::MAX, true).unwrap();
+    let items = export.next_encoded(usize::MAX).unwrap();
     let is_dictionary = |item: &&Bytes| item[0] == 128;
     let dictionary = items.iter().find(is_dictionary).unwrap();
     // Each record gets the same dictionary under an ID of its own.

@@ -3,9 +3,8 @@ Refuses an upgrade or rollback, before it changes anything, if restarting the me
 or leave a member without the key to its data.
 
 An upgrade runs this hook only if it changes the pods and one of them is ready, so that it can repair a cluster that is
-down. A rollback replays hooks that were rendered earlier, so it always runs it. Version 0.1 lacks the command.
+down. A rollback replays hooks that were rendered earlier, so it always runs it.
 */}}
-{{- if not (regexMatch "^v?0\\.1\\." (.Values.image.tag | default .Chart.AppVersion)) }}
 {{- $name := include "quorate.name" . }}
 {{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
 {{- $changesPods := ne (dig "metadata" "annotations" "quorate/pod-checksum" "" $running) (include "quorate.memberPod" . | sha256sum) }}
@@ -40,4 +39,3 @@ spec:
     spec:
       {{- $keys := dict "mounts" (include "quorate.keyMounts" .) "volumes" (include "quorate.keyVolumes" .) }}
       {{- include "quorate.clientPod" (merge (dict "root" . "args" $args) $keys) | nindent 6 }}
-{{- end }}

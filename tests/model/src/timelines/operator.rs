@@ -4,8 +4,8 @@ use super::cluster::{ALL, Cluster, Machine, Members, each};
 use super::disk::{Entry, Payload};
 use super::raft::Rules;
 use super::watcher::Hold;
-use crate::released::timeline::fork_start;
 use crate::timeline::history::recency;
+use crate::timeline::jump::fork_start;
 use crate::timeline::relation::{Relation, relation};
 use quorate_proto::fleet_v1::{Activity, Discard, ForkCause, LogPosition};
 

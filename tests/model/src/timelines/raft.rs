@@ -5,8 +5,8 @@
 use super::cluster::{Cluster, Machine};
 use super::disk::{Contents, Payload, writes_in};
 use super::watcher::Hold;
-use crate::released::timeline::is_fenced;
 use crate::timeline::history::recency;
+use crate::timeline::jump::is_fenced;
 use crate::timeline::relation::{Relation, lacks_applied, relation};
 use quorate_proto::fleet_v1::{LogPosition, Standing};
 

@@ -6,7 +6,7 @@ use crate::cluster::address;
 use crate::coverage;
 use crate::machine::paused_runtime;
 use quorate_backup::{Archive, Target};
-use quorate_core::{LeaseId, Put};
+use quorate_core::{LeaseId, Op, Put, Txn};
 use quorate_node::KeyspaceError;
 use std::time::Duration;
 
@@ -109,8 +109,9 @@ impl Run {
     }
 
     fn write_in_drill(&mut self, drill: usize) {
-        let mut written =
-            self.cluster.spawn(drill, async |node| node.put(Put { key: "drill".into(), ..Put::default() }).await);
+        let mut written = self.cluster.spawn(drill, async |node| {
+            node.local().execute(Txn::of(Op::Put(Put { key: "drill".into(), ..Put::default() }))).await
+        });
         self.pass(Duration::from_secs(5));
         written.try_recv().expect("a response from the drill").expect("a write in the drill");
     }

@@ -49,8 +49,8 @@ fn a_restart_of_all_members_waits_only_once_for_one_that_is_silent() {
 fn a_lease_expires_one_ttl_after_a_failover() {
     const TTL: Duration = Duration::from_secs(5);
     let (mut cluster, leader, followers) = settled_cluster();
-    let grant =
-        cluster.call(leader, |node| async move { node.lease_grant(LeaseId::new(1), TTL.as_secs() as i64).await });
+    let grant = cluster
+        .call(leader, |node| async move { node.local().lease_grant(LeaseId::new(1), TTL.as_secs() as i64).await });
     grant.unwrap();
     cluster.run_for(TTL / 2);
     cluster.machines[leader].kill();

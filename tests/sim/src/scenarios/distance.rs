@@ -134,12 +134,12 @@ fn a_lease_does_not_age_while_a_stalled_follower_blocks_its_renewals() {
     let [slow, down] = [1, 2].map(|offset| (leader + offset) % 3);
     cluster.machines[down].kill();
     let lease = LeaseId::new(7);
-    cluster.call(leader, move |node| async move { node.lease_grant(lease, 6).await }).unwrap();
+    cluster.call(leader, move |node| async move { node.local().lease_grant(lease, 6).await }).unwrap();
     cluster.machines[slow].set_sync_ms((9000, 9000));
     let _write = cluster.spawn(slow, |node| async move { node.keyspace().put("k", "v").await });
     cluster.run_for(Duration::from_secs(1));
     cluster.machines[slow].set_sync_ms((1, 1));
-    let renew = move |node: Node| async move { node.lease_keep_alive(lease).await.unwrap().body };
+    let renew = move |node: Node| async move { node.local().lease_keep_alive(lease).await.unwrap().body };
     let began = cluster.now;
     assert_eq!(cluster.call(leader, renew), 6);
     assert!(cluster.now - began > Duration::from_secs(6), "the renewal was not blocked");

@@ -2,7 +2,7 @@
 
 use crate::cluster::{Cluster, address, autopilot};
 use futures::FutureExt;
-use quorate_core::{ClusterId, KeyRange, Put, RangeRequest};
+use quorate_core::{ClusterId, KeyRange, Op, Put, RangeRequest, Txn};
 use quorate_node::Node;
 use std::time::Duration;
 
@@ -133,7 +133,8 @@ impl Fleet {
         let Some((leader, _)) = self.leader() else { return };
         let key = format!("{:?}", self.cluster.now);
         let put = Put { key: key.clone().into(), ..Put::default() };
-        let mut result = self.cluster.spawn(leader, |node| async move { node.put(put).await });
+        let mut result =
+            self.cluster.spawn(leader, |node| async move { node.local().execute(Txn::of(Op::Put(put))).await });
         self.run_for(STEP * 3);
         if matches!(result.try_recv(), Ok(Ok(_))) {
             self.acknowledged.push(key);
@@ -144,7 +145,8 @@ impl Fleet {
         assert!(!self.acknowledged.is_empty());
         let everything = RangeRequest::new(KeyRange::From { start: vec![0].into() });
         let leader = self.leader().unwrap().0;
-        let stored = self.cluster.call(leader, |node| async move { node.range(everything).await }).unwrap().body.kvs;
+        let stored =
+            self.cluster.call(leader, |node| async move { node.local().range(everything).await }).unwrap().body.kvs;
         for key in &self.acknowledged {
             assert!(stored.iter().any(|kv| kv.key == key.as_bytes()), "lost {key}");
         }

@@ -99,7 +99,7 @@ fn a_lease_expires_on_time_while_authentication_is_being_enabled() {
         ] {
             node.auth_change(command).await.unwrap();
         }
-        node.lease_grant(LeaseId::new(1), 2).await.unwrap();
+        node.local().lease_grant(LeaseId::new(1), 2).await.unwrap();
     });
     // The revocation is proposed while the change before it waits for the disk.
     cluster.machines[0].set_sync_ms((300, 300));

@@ -20,12 +20,12 @@ fn key(id: RequestId) -> String {
 async fn write(node: Node, id: RequestId) -> Result<TxnReply, Error> {
     let put = Op::Put(Put { key: key(id).into(), ..Put::default() });
     let success = vec![put, Tag::Write { id, ticket: None }.to_op(key(id).into())];
-    Ok(node.txn(Txn { success, ..Txn::default() }).await?.body)
+    Ok(node.local().execute(Txn { success, ..Txn::default() }).await?.body)
 }
 
 /// Whether the request was applied, if the cluster knows.
 async fn settle(node: Node, id: RequestId) -> Result<Option<bool>, Error> {
-    let reply = node.txn(Txn::of(Tag::Settle(id).to_op(key(id).into()))).await?.body;
+    let reply = node.local().execute(Txn::of(Tag::Settle(id).to_op(key(id).into()))).await?.body;
     Ok(matches!(&reply.responses[..], [OpReply::Txn(tag)] if tag.succeeded).then_some(reply.succeeded))
 }
 

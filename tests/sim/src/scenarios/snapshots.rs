@@ -56,7 +56,9 @@ mod slow {
     fn a_transfer_resumes_although_its_keys_were_overwritten_and_compacted() {
         let (mut cluster, leader, follower) = interrupted_transfer();
         cluster.fill(leader, KEYS - 5, 1);
-        cluster.call(leader, |node| async move { node.compact(node.header().revision, false).await }).unwrap();
+        cluster
+            .call(leader, |node| async move { node.local().compact(node.local().header().revision, false).await })
+            .unwrap();
         cluster.run_for(SETTLE);
         assert_catches_up(&mut cluster, follower, leader);
         assert_eq!(received_bytes(&mut cluster, follower) / VALUE_BYTES, KEYS);

@@ -1,7 +1,7 @@
 //! The steps that scripts share.
 
 use crate::cluster::Cluster;
-use quorate_core::Put;
+use quorate_core::{Op, Put, Txn};
 use quorate_node::{Config, Node};
 
 impl Cluster {
@@ -32,12 +32,12 @@ impl Cluster {
     pub fn fill(&mut self, member: usize, count: usize, value_bytes: usize) {
         for key in 0..count {
             let put = Put { key: key.to_string().into(), value: vec![7; value_bytes].into(), ..Put::default() };
-            self.call(member, |node| async move { node.put(put).await }).unwrap();
+            self.call(member, |node| async move { node.local().execute(Txn::of(Op::Put(put))).await }).unwrap();
         }
     }
 
     pub fn revision(&self, member: usize) -> i64 {
-        self.handles[member].node().map_or(0, |node| node.header().revision.get())
+        self.handles[member].node().map_or(0, |node| node.local().header().revision.get())
     }
 
     pub fn leader(&mut self) -> usize {

@@ -207,7 +207,7 @@ impl Worker {
         let me = self.rpc.me;
         self.rpc
             .call(member, move |node| async move {
-                let (control, stream) = node.watch_stream();
+                let (control, stream) = node.local().watch_stream();
                 control.create(create);
                 let (sender, messages) = mpsc::channel(pace.window());
                 tokio::spawn(forward(stream, sender, pace.window() as u32, move || {
@@ -221,8 +221,8 @@ impl Worker {
 
 /// Returns the revision at which a watch on all keys stalls, or `None` if the watch ends.
 async fn find_stall(node: Node, mut random: Random) -> Option<Revision> {
-    let (control, mut stream) = node.watch_stream();
-    let mut next = node.header().revision.next();
+    let (control, mut stream) = node.local().watch_stream();
+    let mut next = node.local().header().revision.next();
     control.create(WatchCreate {
         watch_id: 0,
         range: range_of(&Span::all()),
@@ -239,7 +239,7 @@ async fn find_stall(node: Node, mut random: Random) -> Option<Revision> {
             if let Ok(message) = tokio::time::timeout(STALL_CHECK_INTERVAL, &mut pending).await {
                 break message?;
             }
-            checks += u32::from(node.header().revision >= next);
+            checks += u32::from(node.local().header().revision >= next);
             if checks == STALL_CHECKS {
                 return Some(next);
             }

@@ -306,7 +306,8 @@ impl World {
                 self.stop.stop();
             }
             for tenant in 0..self.tenants.len() {
-                let list = self.fetch(tenant, self.first_replica(tenant), |node| async move { node.leases().await });
+                let list =
+                    self.fetch(tenant, self.first_replica(tenant), |node| async move { node.local().leases().await });
                 lists.push((tenant, self.now, list));
             }
             self.run_for(Duration::from_millis(250));
@@ -551,7 +552,7 @@ fn probe_value(keyspace: &str) -> String {
 fn describe_state(handle: &MachineHandle) -> String {
     match (handle.node(), handle.failure().or(handle.fatal())) {
         (_, Some(text)) => text,
-        (Some(node), None) => format!("leader {}, revision {}", node.has_leader(), node.header().revision),
+        (Some(node), None) => format!("leader {}, revision {}", node.has_leader(), node.local().header().revision),
         (None, None) => "not started".into(),
     }
 }

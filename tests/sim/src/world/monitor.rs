@@ -146,7 +146,7 @@ impl World {
     /// Checks that each term has at most one leader, that terms never decrease, and that wiped or removed members do
     /// not participate.
     fn check_node(&mut self, index: usize, node: &Node) {
-        let header = node.header();
+        let header = node.local().header();
         let leads = node.leads();
         let term = header.raft_term.get();
         let state = &mut self.states[index];

@@ -78,8 +78,8 @@ impl World {
     fn read_ledger(&mut self, tenant: usize) -> Ledger {
         let mut ledger = Ledger::default();
         let all = || RangeRequest::new(KeyRange::From { start: "".into() });
-        let first =
-            self.wait_for(tenant, self.first_replica(tenant), move |node| async move { node.range(all()).await });
+        let first = self
+            .wait_for(tenant, self.first_replica(tenant), move |node| async move { node.local().range(all()).await });
         let newest = match first {
             Some(Ok(response)) => response.header.revision.get(),
             other => {
@@ -200,7 +200,7 @@ pub(super) struct MemberDump {
 
 pub(super) async fn dump_member(node: Node, newest: i64) -> Result<MemberDump, String> {
     let compacted = node.status().compacted.get();
-    let (control, mut stream) = node.watch_stream();
+    let (control, mut stream) = node.local().watch_stream();
     control.create(WatchCreate {
         watch_id: 0,
         range: KeyRange::From { start: "".into() },
@@ -225,14 +225,14 @@ pub(super) async fn dump_member(node: Node, newest: i64) -> Result<MemberDump, S
     }
     // Read after the watch, because a learner may only just have caught up.
     let all = RangeRequest { serializable: true, ..RangeRequest::new(KeyRange::From { start: "".into() }) };
-    let state = node.range(all).await.map_err(|error| error.to_string())?;
+    let state = node.local().range(all).await.map_err(|error| error.to_string())?;
     let state = state.body.kvs.iter().map(key_state).collect();
     let hash = node.hash_kv(Revision::new(newest)).await.map_err(|error| error.to_string())?.body;
     let members = node.members(false).await.map_err(|error| error.to_string())?.body;
     let auth = node.auth();
     let tables = format!(
         "{} leases, auth {} at {} with {:?}, members {members:?}, alarms {:?}",
-        node.lease_count(),
+        node.local().lease_count(),
         auth.enabled(),
         auth.revision(),
         auth.users().keys(),

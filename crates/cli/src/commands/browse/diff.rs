@@ -23,11 +23,11 @@ pub struct DiffArgs {
     prefix: OsString,
 
     /// The earlier revision or time
-    #[arg(long, value_name = "REVISION|TIME", alias = "from-time")]
+    #[arg(long, value_name = "REVISION|TIME")]
     from_rev: Moment,
 
     /// The later revision or time [default: the latest]
-    #[arg(long, value_name = "REVISION|TIME", alias = "to-time")]
+    #[arg(long, value_name = "REVISION|TIME")]
     to_rev: Option<Moment>,
 
     /// Print keys without values

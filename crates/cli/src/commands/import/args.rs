@@ -59,7 +59,7 @@ pub struct ImportArgs {
     encoding: Option<String>,
 
     /// CSV separator: a character or 'tab' [default: comma, semicolon, tab or '|', by content]
-    #[arg(long, alias = "separator", value_parser = parse_delimiter, value_name = "CHARACTER")]
+    #[arg(long, value_parser = parse_delimiter, value_name = "CHARACTER")]
     delimiter: Option<u8>,
 
     /// Comma-separated column names of a CSV file that has no header

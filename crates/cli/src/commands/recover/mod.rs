@@ -88,7 +88,7 @@ fn execution_failure(error: Error) -> CliError {
 fn to_json(response: &RecoverResponse, dry_run: bool) -> Value {
     let side = |side: &TimelineSide| {
         json!({
-            "name": side.label(),
+            "name": side.name,
             "timeline": side.timeline,
             "members": side.members,
             "description": side.description,

@@ -92,7 +92,7 @@ fn awaits_choice(keyspace: &KeyspaceRecovery) -> bool {
 
 /// Equal for the keyspaces that one `--keep` decides.
 fn choice(keyspace: &KeyspaceRecovery) -> Vec<(&str, bool)> {
-    let mut sides: Vec<_> = keyspace.sides.iter().map(|side| (side.label(), side.is_kept)).collect();
+    let mut sides: Vec<_> = keyspace.sides.iter().map(|side| (&side.name, side.is_kept)).collect();
     sides.sort_unstable();
     sides
 }
@@ -105,7 +105,7 @@ fn describe_split_brain(group: &Group) -> Vec<String> {
         let TimelineSide { revision, keys, description, .. } = side;
         let members = side.members.join(", ");
         let state = if side.is_serving { "serving" } else { "not serving" };
-        lines.push(format!("  Side {}, on {members}: revision {revision} (keys: {keys}), {state}", side.label()));
+        lines.push(format!("  Side {}, on {members}: revision {revision} (keys: {keys}), {state}", side.name));
         lines.push(format!("    {description}"));
         lines.extend(own_writes(&group[1..], side));
     }
@@ -113,12 +113,12 @@ fn describe_split_brain(group: &Group) -> Vec<String> {
         lines.push(format!("  Split between the same sides, and decided with it: {}", names(&group[1..])));
     }
     if let Some(kept) = first.sides.iter().find(|side| side.is_kept) {
-        lines.push(format!("  Side {} is kept. That {}", kept.label(), cost(group, kept)));
+        lines.push(format!("  Side {} is kept. That {}", kept.name, cost(group, kept)));
         return lines;
     }
     lines.push("  Choose a side, with the same connection options as now:".to_owned());
     for side in &first.sides {
-        lines.push(format!("    quorate recover --keep {}  # {}", shell_word(side.label()), cost(group, side)));
+        lines.push(format!("    quorate recover --keep {}  # {}", shell_word(&side.name), cost(group, side)));
     }
     lines
 }
@@ -126,7 +126,7 @@ fn describe_split_brain(group: &Group) -> Vec<String> {
 /// What a side alone has in the keyspaces that are decided with the first. It may have nothing in that one.
 fn own_writes(others: &[&KeyspaceRecovery], side: &TimelineSide) -> Option<String> {
     let count = |keyspace: &KeyspaceRecovery| {
-        keyspace.sides.iter().find(|same| same.label() == side.label()).map_or(0, |same| same.own_revisions)
+        keyspace.sides.iter().find(|same| same.name == side.name).map_or(0, |same| same.own_revisions)
     };
     let written: Group = others.iter().copied().filter(|keyspace| count(keyspace) > 0).collect();
     let total: i64 = written.iter().map(|keyspace| count(keyspace)).sum();
@@ -134,7 +134,7 @@ fn own_writes(others: &[&KeyspaceRecovery], side: &TimelineSide) -> Option<Strin
 }
 
 fn cost(group: &Group, kept: &TimelineSide) -> String {
-    let is_lost = |side: &&TimelineSide| side.label() != kept.label();
+    let is_lost = |side: &&TimelineSide| side.name != kept.name;
     let losers: Vec<&str> = group[0].sides.iter().filter(is_lost).map(TimelineSide::label).collect();
     let largest =
         |keyspace: &&KeyspaceRecovery| keyspace.sides.iter().filter(is_lost).map(|side| side.disk_bytes).max();

@@ -42,7 +42,7 @@ pub struct RevertArgs {
     to_time: Option<SystemTime>,
 
     /// Undo the writes after this revision
-    #[arg(long, group = "point", value_name = "REVISION", alias = "to-rev")]
+    #[arg(long, group = "point", value_name = "REVISION")]
     to_revision: Option<i64>,
 
     /// Only bring back deleted keys; leave changed and new ones as they are

@@ -54,13 +54,12 @@ impl LocalKeyspace {
         Ok(WithHeader { header: self.header_at(revision), body })
     }
 
-    /// Enables request IDs at their first use, so that other keyspaces keep a format that older versions can open. Then
+    /// Enables request IDs at their first use, with a log entry, so that earlier entries replay as they did. Then
     /// gives way to the calls that have lost on the same keys.
     async fn prepare_tagged_write(&self, txn: &Txn, ticket: Option<i64>) -> Result<(), Error> {
         let state = &self.group().state;
         if !state.store.has_receipts()
             && quorate_core::auth::authorize(&state.store.view(), &self.caller, &Command::Txn(txn.clone())).is_ok()
-            && self.running.request_id_support.is_universal(&self.running.group).await
         {
             self.group().write(enabling_command()).await?;
         }

@@ -4,6 +4,7 @@ use super::ADDRESSES_MAX;
 use super::candidate_file::CandidateState;
 use super::formation::{self, Decision, FormStep, Survey, Voters};
 use super::rpc::{Address, Rpc, RpcError, rejected};
+use crate::cluster::old_members;
 use crate::common::config::InitialClusterState;
 use crate::common::config_error::ConfigError;
 use crate::common::error::Error;
@@ -86,6 +87,7 @@ impl Candidate<'_> {
                 Decision::Wait(reason) => reason,
                 Decision::Adopt(voters) => return Ok(self.first_voter(me, voters)),
                 Decision::Join { cluster_id, leader_urls } => {
+                    old_members::check_at(self.config, self.rpc.env.as_ref(), &leader_urls).await?;
                     match self.rpc.call_any(&leader_urls, &self.rpc.request(pb::Action::Join, None, me)).await {
                         Ok(response) if response.sender_removed => {
                             self.restart()?;

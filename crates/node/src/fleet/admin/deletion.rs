@@ -58,11 +58,8 @@ impl Deletions {
                     edit.remember(name, zones(record));
                 }
                 response.earlier_deletions = earlier.len() as u32;
-                // Only an older member leaves the field out. It would have dropped a request to purge, and it tells its
-                // client that nothing is kept.
-                let erases = request.purge.unwrap_or(true);
                 // A keyspace that is not ready has acknowledged no write.
-                response.kept_seconds = if erases || !record.is_ready { 0 } else { self.retention_seconds() };
+                response.kept_seconds = if request.purge() || !record.is_ready { 0 } else { self.retention_seconds() };
                 if response.kept_seconds > 0 {
                     let now_ms = self.env.wall_clock_ms();
                     edit.add_tombstone(
@@ -94,8 +91,7 @@ impl Deletions {
         Ok(())
     }
 
-    /// Fails if a deletion would promise an undelete that the members which responded cannot give. An earlier version
-    /// erases its replica, and drops the tombstones if it becomes the leader.
+    /// Fails if a deletion would promise an undelete that the members which responded cannot give.
     ///
     /// A member keeps a copy only with half of its reserve spare. Its reserve is taken to be `reserve_bytes`.
     pub fn check_keepable(
@@ -108,15 +104,13 @@ impl Deletions {
             return Ok(());
         }
         let has_space = |replica: &Replica| survey.has_disk_space(replica.member_id, reserve_bytes / 2);
-        let cause = match survey.member_without(|support| support.knows_undelete) {
-            Some(member) => format!("member {member} runs a version without a trash"),
-            None if !votes(record, has_space).has_quorum() => "its members are short of disk space".to_owned(),
-            None => return Ok(()),
-        };
+        if votes(record, has_space).has_quorum() {
+            return Ok(());
+        }
         let name = &record.name;
         Err(KeyspaceError::Placement(format!(
-            "keyspace {name:?} could not be undeleted, because {cause}; nothing was deleted. To erase it for good, run \
-             `quorate keyspace delete {name} --purge`"
+            "keyspace {name:?} could not be undeleted, because its members are short of disk space; nothing was \
+             deleted. To erase it for good, run `quorate keyspace delete {name} --purge`"
         )))
     }
 

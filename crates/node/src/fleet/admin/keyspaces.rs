@@ -26,32 +26,20 @@ pub(crate) struct KeyspaceAdmin {
 }
 
 impl KeyspaceAdmin {
-    /// Checks the newer settings against the members. An older version would drop them from the catalog.
+    /// Checks the settings that depend on the members. Version 0.4.0 would drop `open` from the catalog.
     pub async fn check_members_allow(&self, settings: &KeyspaceSettings) -> Result<(), KeyspaceError> {
         let zone = settings.leader_zone();
-        let has_client_ca = !settings.client_ca().is_empty();
-        if settings.weight() <= 1 && zone.is_empty() && !has_client_ca && !settings.protect() && !settings.open() {
+        if zone.is_empty() && !settings.open() {
             return Ok(());
         }
         settings::check(settings)?;
         let survey = self.surveyor.survey_members().await?;
         if settings.open()
-            && let Some(name) = survey.member_without(|support| support.is_newer_than_0_4)
+            && let Some(name) = survey.member_on_0_4()
         {
             return invalid(format!(
                 "member {name} runs a version that cannot declare a keyspace open; upgrade it first"
             ));
-        }
-        if settings.protect()
-            && let Some(name) = survey.member_without(|support| support.knows_undelete)
-        {
-            return invalid(format!("member {name} runs a version that cannot protect keyspaces; upgrade it first"));
-        }
-        if has_client_ca && let Some(name) = survey.member_without(|support| support.knows_client_ca) {
-            return invalid(format!("member {name} runs a version without client CAs for keyspaces; upgrade it first"));
-        }
-        if let Some(name) = survey.member_without(|support| support.knows_weight_and_leader_zone) {
-            return invalid(format!("member {name} runs a version without weights and leader zones; upgrade it first"));
         }
         // The zone of a member that is down is not known.
         if !zone.is_empty() && survey.members.values().all(|member| member.is_up() && member.zone != zone) {

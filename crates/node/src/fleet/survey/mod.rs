@@ -7,7 +7,6 @@ pub(crate) use report::ReplicaReporter;
 pub(crate) use surveyor::Surveyor;
 
 use crate::cluster::Member;
-use crate::released::peer::PeerSupport;
 use quorate_proto::fleet_v1::{KeyspaceRecord, Leadership, MemberReport, Replica, ReplicaReport};
 use std::collections::BTreeMap;
 
@@ -26,7 +25,8 @@ pub(crate) struct Surveyed {
     pub replicas: Option<BTreeMap<u32, ReplicaReport>>,
     pub has_slow_disk: bool,
     pub has_client_cert_auth: bool,
-    pub support: PeerSupport,
+    /// Whether it knows the log entries and catalog fields that 0.5.0 added.
+    pub is_newer_than_0_4: bool,
     /// `None` if it is not known.
     pub spare_disk_bytes: Option<u64>,
     pub trash_entries: u32,
@@ -52,7 +52,7 @@ impl Surveyed {
         let report = report.unwrap_or_default();
         Self {
             member,
-            support: PeerSupport::from_report(&report),
+            is_newer_than_0_4: report.is_newer_than_0_4,
             zone: report.zone,
             replicas: has_responded.then(|| report.replicas.into_iter().map(|replica| (replica.id, replica)).collect()),
             has_slow_disk: report.has_slow_disk,
@@ -140,15 +140,15 @@ impl Survey {
         self.members.get(&member).and_then(|it| it.spare_disk_bytes).is_none_or(|spare| spare > bytes)
     }
 
-    /// The name of a member that has responded, and whose version lacks what `question` asks for.
-    pub fn member_without(&self, question: fn(PeerSupport) -> bool) -> Option<String> {
-        let (id, _) = self.members.iter().find(|(_, member)| member.is_up() && !question(member.support))?;
+    /// The name of a member that has responded, and runs version 0.4.0.
+    pub fn member_on_0_4(&self) -> Option<String> {
+        let (id, _) = self.members.iter().find(|(_, member)| member.is_up() && !member.is_newer_than_0_4)?;
         Some(self.name(*id))
     }
 
     /// Whether every member that has responded knows the catalog fields that 0.5.0 added.
     pub fn is_newer_than_0_4(&self) -> bool {
-        self.member_without(|support| support.is_newer_than_0_4).is_none()
+        self.member_on_0_4().is_none()
     }
 
     /// A member's name, or its ID if it has none.

@@ -12,11 +12,10 @@ use crate::fleet::replicas::Replicas;
 use crate::fleet::storage::ReplicaStorage;
 use crate::keyspace::Group;
 use crate::raft;
-use crate::released::peer::PeerSupport;
 use crate::replica::Replica;
 use parking_lot::Mutex;
 use quorate_proto::fleet_v1::{
-    AuthSwitch, ClusterState, GroupMember, Leadership, LogPosition, MemberReport, ReplicaReport, ReplicaState, Row,
+    AuthSwitch, GroupMember, Leadership, LogPosition, MemberReport, ReplicaReport, ReplicaState,
 };
 use quorate_wal::GroupLog;
 use std::sync::Arc;
@@ -61,7 +60,11 @@ impl ReplicaReporter {
             spare_disk_bytes: self.spare_disk_bytes().map(|bytes| bytes + self.storage.trash.deleted_bytes(&catalog)),
             trash_entries: self.storage.trash.count_recovered(&catalog) as u32,
             strangers: self.strangers.lock().clone(),
-            ..PeerSupport::own_report()
+            is_newer_than_0_4: true,
+            // Without these, version 0.4.0 rejects the settings that they stand for.
+            knows_weight_and_leader_zone: true,
+            knows_client_ca: true,
+            knows_undelete: true,
         })
     }
 
@@ -88,20 +91,6 @@ impl ReplicaReporter {
             disqualification(record, id, self.storage.first_trusted_id)?;
         }
         self.storage.wal.groups().contains(&id).then(|| log_end(&self.storage.wal.group(id)))?
-    }
-
-    /// What this member has applied of the default keyspace, apart from its data.
-    pub(crate) fn cluster_state(&self) -> ClusterState {
-        let cluster = self.replicas.cluster();
-        let applied = cluster.state.applied();
-        let catalog = cluster.state.store.catalog();
-        ClusterState {
-            member_id: self.replicas.me(),
-            applied: Some(LogPosition { term: applied.term.get(), index: applied.index }),
-            membership: cluster.state.store.membership(),
-            catalog: catalog.iter().map(|(id, value)| Row { id: *id, value: value.clone() }).collect(),
-            leads: cluster.role().is_leader && cluster.has_leader(),
-        }
     }
 }
 

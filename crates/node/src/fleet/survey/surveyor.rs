@@ -67,7 +67,7 @@ impl Surveyor {
         }
     }
 
-    /// Uses a dedicated connection, because the relay may wait for its whole timeout. Released versions reject the call.
+    /// Uses a dedicated connection, because the relay may wait for its whole timeout.
     async fn fetch_through(&self, relay: u64, request: pb::RelayReport) -> Option<pb::MemberReport> {
         let relay = MemberId::new(relay);
         if relay == self.cluster.state.member {
@@ -85,7 +85,7 @@ impl Surveyor {
         self.survey(Some(KeyspaceId::DEFAULT.get())).await
     }
 
-    /// `None` if the member does not respond, or runs a version without keyspaces.
+    /// `None` if the member does not respond.
     pub async fn fetch_report(&self, member: u64, keyspace_id: Option<u32>) -> Option<pb::MemberReport> {
         if member == self.cluster.state.member.get() {
             return self.reporter.report(keyspace_id).ok();

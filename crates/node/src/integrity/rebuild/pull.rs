@@ -46,7 +46,6 @@ pub(crate) struct PullServer(Arc<Semaphore>);
 /// An outgoing state transfer.
 pub(crate) struct Outgoing {
     export: Exporter,
-    keeps_compressed: bool,
     _log: Box<dyn Send + Sync>,
     _permit: OwnedSemaphorePermit,
 }
@@ -71,7 +70,7 @@ impl PullServer {
                 Ok((Some(outgoing), PeerResponse::PullBegin(reply)))
             }
             (_, Some(mut outgoing)) => {
-                let records = outgoing.export.next_encoded(CHUNK_BYTES, outgoing.keeps_compressed)?;
+                let records = outgoing.export.next_encoded(CHUNK_BYTES)?;
                 let done = records.is_empty();
                 Ok(((!done).then_some(outgoing), PeerResponse::PullChunk(pb::SnapshotChunk { records })))
             }
@@ -110,7 +109,7 @@ impl PullServer {
             return Err(RebuildError::SourceBehind.into());
         }
         tracing::info!(index, "sending state to a rebuilding member");
-        Ok(Outgoing { export, keeps_compressed: begin.accepts_compressed, _log: log, _permit: permit })
+        Ok(Outgoing { export, _log: log, _permit: permit })
     }
 }
 
@@ -245,7 +244,7 @@ async fn receive(
         return Err(ProtocolError::PulledStateTooOld.into());
     }
     let store = create_replacement(puller.config, puller.env.as_ref(), puller.ciphers)?;
-    store.set_compression(compression.is_on())?;
+    store.set_compression(compression.is_wanted())?;
     let mut installer = store.begin_install()?;
     loop {
         let PeerResponse::PullChunk(chunk) = call(PeerRequest::PullNext(pb::PullNext {})).await? else {

@@ -25,11 +25,11 @@ impl Compressor {
     }
 
     pub(super) fn apply_setting(&self) -> Result<(), StorageError> {
-        self.wal.set_compression(self.setting.is_on());
         let enabled = self.setting.is_wanted();
+        self.wal.set_compression(enabled);
         // The default keyspace changes its format first. An earlier version then refuses to start, instead of taking
         // the replicas of named keyspaces for failed ones.
-        let may_enable = self.cluster_store.as_ref().map_or(self.setting.is_on(), |default| default.is_compressing());
+        let may_enable = self.cluster_store.as_ref().is_none_or(|default| default.is_compressing());
         if self.store.is_compressing() == enabled || enabled && !may_enable {
             return Ok(());
         }

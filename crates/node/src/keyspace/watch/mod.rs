@@ -63,9 +63,6 @@ pub use metrics::WatchMetrics;
 pub use stream::WatchStream;
 pub use types::{MessageDetails, WatchCreate, WatchEvent, WatchMessage};
 
-#[allow(deprecated)]
-pub use crate::released::names::WatchFigures;
-
 use crate::common::error::Error;
 use quorate_core::{Record, Rev, Revision};
 use std::ops::ControlFlow;

@@ -1,4 +1,4 @@
-//! Watch requests and messages. See [`Node::watch_stream`](crate::Node::watch_stream).
+//! Watch requests and messages. See [`Keyspace::watch_stream`](crate::Keyspace::watch_stream).
 
 use quorate_core::{KeyRange, KeyValue, Record, Revision};
 

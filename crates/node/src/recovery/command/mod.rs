@@ -20,6 +20,7 @@ use crate::fleet::KeyspaceError;
 use crate::timeline::relation::{Relation, relation};
 use archive::ArchiveCalls;
 use fork_order::fork_order;
+use futures::TryFutureExt;
 use futures::future::{BoxFuture, join_all};
 use quorate_proto::fleet_v1::recovery_request::Step;
 use quorate_proto::fleet_v1::{Pause, ReplicaState, SurvivorChoices, ViewRequest};
@@ -129,14 +130,8 @@ impl Coordinator {
         let deadline = Instant::now() + election * SETTLE_ELECTIONS;
         loop {
             let is_last = Instant::now() >= deadline;
-            let answers = self.scout.ask_everyone().await?;
-            if let Some(earlier) = answers.of_earlier_versions.first() {
-                return Err(KeyspaceError::Placement(format!(
-                    "the member at {} runs a version without `quorate recover`; upgrade it first, which needs no quorum",
-                    earlier.member.name
-                )));
-            }
-            let picture = self.own.picture(answers.views, true)?;
+            let (views, ()) = tokio::try_join!(self.scout.ask_everyone().err_into(), self.scout.check_releases())?;
+            let picture = self.own.picture(views, true)?;
             let plan = blocking(|| plan(&picture, request, self.env.wall_clock_ms()))?;
             if !plan.is_unsettled || is_last {
                 return Ok((picture, plan));

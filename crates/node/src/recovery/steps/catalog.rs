@@ -11,7 +11,7 @@ use crate::fleet::KeyspaceError;
 use crate::fleet::local_catalog::LocalCatalog;
 use crate::fleet::settings::invalid;
 use crate::keyspace::Group;
-use crate::released;
+use crate::timeline::jump;
 use quorate_core::{MemberId, Revision};
 use quorate_proto::fleet_v1::{
     self as pb, KeyspaceRecord, LogPosition, Replica, ReplicaState, SurvivorChoice, SurvivorChoices,
@@ -109,7 +109,7 @@ fn recovered(record: &KeyspaceRecord, id: u32, survivor: u32, last_log: LogPosit
     // A survivor from before the previous recovery must skip that group's log and revisions too.
     let missed = record.recovery.filter(|previous| last_log.index < previous.start.unwrap_or_default().index);
     let last = missed.and_then(|previous| previous.start).unwrap_or(last_log);
-    let start = released::timeline::fork_start(last, 0);
+    let start = jump::fork_start(last, 0);
     // A stopped survivor cannot report its revision, so the caller's bump to a revision may be too small.
     let least_bump = least_advance(bump) + missed.map_or(0, least_bump_of);
     // A bump to a revision, unlike one by an amount, already allows for the revision that an earlier recovery chose.

@@ -10,8 +10,8 @@ use crate::fleet::{ArchiveAccess, DEFAULT_KEYSPACE, KeyspaceError};
 use crate::keyspace::Group;
 use crate::raft::{self, CatalogUpdate, Hold, MemberNode, NewTimeline};
 use crate::recovery::views::own::OwnView;
-use crate::released;
 use crate::timeline::history::recency;
+use crate::timeline::jump;
 use bytes::Bytes;
 use quorate_core::MemberId;
 use quorate_proto::fleet_v1::{self as pb, Fork, ForkCause, ForkOrder, LogPosition, Standing};
@@ -55,7 +55,7 @@ pub(in crate::recovery) fn fork_of_default(
     nodes: &BTreeMap<MemberId, MemberNode>,
     revision_bump: u64,
 ) -> Fork {
-    let mut start = released::timeline::fork_start(highest, nodes.range(..me).count());
+    let mut start = jump::fork_start(highest, nodes.range(..me).count());
     start.term = start.term.max(first_term(revision_bump, env.wall_clock_ms()));
     new_fork(env, cause, start)
 }

@@ -72,7 +72,7 @@ impl TrashSteps {
     /// Blocks on the disk.
     pub(super) fn read_offer(&self, id: u64) -> Result<Vec<Bytes>, Error> {
         match &mut *self.offered.lock() {
-            Some((current, export)) if *current == id => Ok(export.next_encoded(CHUNK_BYTES, true)?),
+            Some((current, export)) if *current == id => Ok(export.next_encoded(CHUNK_BYTES)?),
             Some(_) | None => Err(TrashError::NotOffered.into()),
         }
     }

@@ -14,7 +14,7 @@ use crate::timeline::history::{self, fork_id};
 use crate::timeline::relation::{Relation, relation};
 use parking_lot::Mutex;
 use quorate_core::MemberId;
-use quorate_proto::fleet_v1::{Activity, MemberAddress, MemberView, ReplicaView};
+use quorate_proto::fleet_v1::{Activity, MemberAddress, MemberView, ReplicaView, Row};
 use std::sync::Arc;
 use tokio::time::Instant;
 
@@ -62,7 +62,9 @@ impl OwnView {
             let named =
                 || self.replicas.named().iter().filter_map(|replica| self.replica_view(replica, true).ok()).collect();
             view.named_replicas = blocking(named);
-            let state = self.reporter.cluster_state();
+            let store = &default.group.state.store;
+            view.catalog = store.catalog().iter().map(|(id, value)| Row { id: *id, value: value.clone() }).collect();
+            view.membership = store.membership();
             view.membership = state.membership;
             view.catalog = state.catalog;
             view.members = member_addresses(&default.group)?;

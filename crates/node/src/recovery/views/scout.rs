@@ -1,14 +1,16 @@
 //! [`Scout`]: finds the addresses of a running member's relatives, and asks there for their views.
 
-use super::ask::{Answer, Answers, ask, ask_in_detail};
+use super::ask::{ask, ask_in_detail};
 use super::member_addresses;
 use super::rivals_file::RivalsFile;
 use crate::cluster::autopilot::Rpc;
+use crate::cluster::old_members;
 use crate::common::error::Error;
 use crate::common::ids::Recipient;
 use crate::common::settings::Settings;
 use crate::data_dir::identity::DataIdentity;
 use crate::env::Env;
+use crate::fleet::KeyspaceError;
 use crate::keyspace::Group;
 use crate::peer::{PeerError, fleet_call};
 use crate::recovery::picture::View;
@@ -83,8 +85,17 @@ impl Scout {
         self.cluster.raft.lineage.stored().brief_standing().map_err(Error::fatal)
     }
 
+    /// Fails if a member runs a release older than 0.4.0, which a recovery might take for lost.
+    pub async fn check_releases(&self) -> Result<(), KeyspaceError> {
+        let stored = self.cluster.raft.lineage.stored();
+        match old_members::find_stored(&self.config, self.env.as_ref(), stored).await? {
+            Some(old) => Err(KeyspaceError::Placement(old.to_string())),
+            None => Ok(()),
+        }
+    }
+
     /// Asks every relative that this member can find.
-    pub async fn ask_everyone(&self) -> Result<Answers, Error> {
+    pub async fn ask_everyone(&self) -> Result<Vec<View>, Error> {
         let own = self.own_standing()?;
         let members = member_addresses(&self.cluster)?;
         let outside = self.outside_addresses(&own, &members, true).await;
@@ -121,9 +132,7 @@ impl Scout {
             Err(_) if peers.is_silent(id) => return None,
             // Whatever runs there may not accept this member.
             Err(PeerError::Refused(_) | PeerError::NotConnected(_)) => {
-                let (Answer::Current(view) | Answer::Earlier(view)) =
-                    ask(self.env.as_ref(), &member.peer_urls, false, timeout).await?;
-                view
+                ask(self.env.as_ref(), &member.peer_urls, false, timeout).await?
             }
             response => fleet_call::decode_as::<RecoveryResponse>(response).ok()?.view?,
         };

@@ -86,7 +86,7 @@ impl Watcher {
         let is_detailed = brief.is_none();
         let others = match brief {
             Some(views) => views,
-            None => self.scout.ask_everyone().await?.views,
+            None => self.scout.ask_everyone().await?,
         };
         let mut pause = self.pause.lock().await;
         // The answers are from before a step of a recovery.

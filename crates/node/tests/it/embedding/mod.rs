@@ -4,7 +4,6 @@ mod growth;
 mod lifecycle;
 mod sole_voter;
 mod temporary;
-mod undocumented;
 
 use quorate_node::core::{Alarm, AlarmKind, AuthCommand, Caller, MemberId, Rejection};
 use quorate_node::kv::{
@@ -30,7 +29,7 @@ async fn data_survives_reopening() {
     let (dir, node, db) = open().await;
     assert_eq!(db.get("k").await, Ok(None));
     let revision = db.put("k", "v").await.unwrap().revision;
-    assert_eq!(node.header().revision, revision);
+    assert_eq!(node.local().header().revision, revision);
     node.shutdown().await;
     assert_eq!(db.put("k", "late").await, Err(Error::Stopped));
     drop((node, db));

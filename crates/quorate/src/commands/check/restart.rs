@@ -11,7 +11,7 @@ use quorate_cli::go_compat;
 use quorate_cli::output::{print_line, printable};
 use quorate_client::{Client, Error, KeyspaceStatus, Member};
 use quorate_proto::etcdserverpb::MemberListRequest;
-use quorate_proto::quorate_v1::ClusterOverviewRequest;
+use quorate_proto::quorate_v1::{ClusterOverviewRequest, ClusterOverviewResponse};
 
 use crate::keys::KeyArgs;
 
@@ -95,6 +95,7 @@ impl RestartArgs {
             return Err(CliError::usage("several endpoints are configured; name the members that you will restart"));
         }
         let client = context.without_keyspace().client().await?;
+        check_releases(&client).await?;
         let survey = Survey::take(&client).await?;
         let order = self.order(&survey)?;
         if self.compare_keys || self.keys.are_given() {
@@ -167,12 +168,30 @@ async fn has_no_address(host: String) -> bool {
     error.is_some_and(|error| matches!(error.kind(), LookupErrorKind::NoName | LookupErrorKind::NoData))
 }
 
+/// Fails if a member runs a release from which this one cannot be reached one member at a time.
+async fn check_releases(client: &Client) -> Result<(), CliError> {
+    let old = match client.overview().cluster_overview(ClusterOverviewRequest::default()).await {
+        Err(error) if error.is_unimplemented() => Some("the endpoint runs etcd or".to_owned()),
+        overview => old_member(&overview?).map(|name| format!("{} runs", printable(name))),
+    };
+    let Some(old) = old else { return Ok(()) };
+    Err(CliError::failed(format!(
+        "{old} a release of Quorate older than 0.4.0, and the upgrade goes through 0.4.0; upgrade every member to \
+         0.4.0 first, and check those restarts with that version's `quorate`"
+    )))
+}
+
+/// The name of a member whose report has no version. One that is down or starting has no report.
+fn old_member(overview: &ClusterOverviewResponse) -> Option<&str> {
+    let old = overview.members.iter().filter(|member| member.report.as_ref().is_some_and(|it| it.version.is_empty()));
+    // An old member also drops the version from the reports that it relays.
+    let named = old.filter_map(|member| member.health.as_ref()).min_by_key(|member| member.id != overview.member_id);
+    named.map(|member| member.name.as_str())
+}
+
 /// Fails if one of the members runs only because its connections are older than its TLS files.
 async fn check_tls(client: &Client, order: &[String]) -> Result<(), CliError> {
-    let overview = match client.overview().cluster_overview(ClusterOverviewRequest::default()).await {
-        Err(error) if error.is_unimplemented() => return Ok(()),
-        overview => overview?,
-    };
+    let overview = client.overview().cluster_overview(ClusterOverviewRequest::default()).await?;
     for member in overview.members {
         let name = member.health.unwrap_or_default().name;
         if let Some(problem) = member.report.unwrap_or_default().tls_problems.first().filter(|_| order.contains(&name))
@@ -210,4 +229,36 @@ async fn compare_keys(client: &Client, survey: &Survey, keys: &KeyArgs) -> Resul
 fn key_id(metrics: &str) -> Option<&str> {
     let rest = metrics.lines().find_map(|line| line.strip_prefix("quorate_encryption_enabled{key_id=\""))?;
     rest.split('"').next().filter(|id| !id.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_proto::quorate_v1::MemberOverview;
+
+    use super::*;
+
+    #[test]
+    fn only_a_report_without_a_version_shows_an_old_member() {
+        for (versions, expected) in [
+            ([Some("0.4.0"), Some("0.5.0"), Some("0.4.0")], None),
+            ([None, Some("0.4.0"), None], None),
+            ([None, Some("0.4.0"), Some("")], Some("c")),
+            // The responding member is the only one that is certainly old.
+            ([Some(""), Some(""), Some("")], Some("b")),
+        ] {
+            let mut overview = ClusterOverviewResponse::default();
+            overview.member_id = 2;
+            for ((id, name), version) in (1..).zip(["a", "b", "c"]).zip(versions) {
+                let mut member = MemberOverview::default();
+                let health = member.health.get_or_insert_default();
+                health.id = id;
+                health.name = name.into();
+                if let Some(version) = version {
+                    member.report.get_or_insert_default().version = version.into();
+                }
+                overview.members.push(member);
+            }
+            assert_eq!(old_member(&overview), expected, "{versions:?}");
+        }
+    }
 }

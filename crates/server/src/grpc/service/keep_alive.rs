@@ -66,7 +66,7 @@ impl KeepAlives {
             && let Ok(authenticated) = ctx.reauthenticate().await
             && authenticated.user().is_some()
         {
-            self.renewer = authenticated.node.lease_renewer();
+            self.renewer = authenticated.node.local().lease_renewer();
             *ctx = authenticated;
         }
         self.renewer.clone().map_err(status)

@@ -87,7 +87,7 @@ async fn check_quorum(node: &Node) -> Result<(), Error> {
     if !node.has_leader() {
         return Err(Error::NoLeader);
     }
-    timeout(TIMEOUT, node.catch_up()).await.unwrap_or(Err(Error::Timeout))
+    timeout(TIMEOUT, node.local().catch_up()).await.unwrap_or(Err(Error::Timeout))
 }
 
 fn observe(health: &MemberHealth, report: Report) -> MemberObservation {

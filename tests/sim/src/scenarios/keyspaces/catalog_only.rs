@@ -3,7 +3,7 @@
 use super::scripted::{assert_value, put, start};
 use super::settings;
 use crate::scenarios::fleet::Fleet;
-use quorate_core::{KeyRange, LeaseId, RangeRequest, Revision};
+use quorate_core::{KeyRange, LeaseId, Op, RangeRequest, Revision, Txn};
 use quorate_node::{DEFAULT_KEYSPACE, Error, KeyspaceError, Node};
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ fn with_data(zones: &str, wal_keep_bytes: u64) -> Fleet {
         config.flush_interval = Duration::from_millis(500);
     });
     fleet.create_keyspace("orders", settings(3, ""));
-    fleet.cluster.call(0, |node| async move { node.lease_grant(LeaseId::new(7), 3600).await }).unwrap();
+    fleet.cluster.call(0, |node| async move { node.local().lease_grant(LeaseId::new(7), 3600).await }).unwrap();
     write_secrets(&mut fleet);
     fleet
 }
@@ -92,10 +92,13 @@ fn a_catalog_only_member_never_presents_its_empty_store_as_the_keyspace() {
         let local = RangeRequest { serializable: true, ..RangeRequest::new(KeyRange::Single("k".into())) };
         assert_eq!(node.keyspace().range(local.clone()).await.unwrap().body.kvs[0].value, SECRET, "it forwards");
         [
-            node.range(local.clone()).await.err(),
-            node.range_chunks(local).await.err(),
-            node.put(quorate_core::Put { key: "k".into(), ..Default::default() }).await.err(),
-            node.lease_time_to_live(LeaseId::new(7), false).await.err(),
+            node.local().range(local.clone()).await.err(),
+            node.local().range_chunks(local).await.err(),
+            node.local()
+                .execute(Txn::of(Op::Put(quorate_core::Put { key: "k".into(), ..Default::default() })))
+                .await
+                .err(),
+            node.local().lease_time_to_live(LeaseId::new(7), false).await.err(),
             node.hash_kv(Revision::ZERO).await.err(),
             node.snapshot().await.err(),
         ]
@@ -166,7 +169,7 @@ fn a_demoted_voter_ends_its_watch_streams_and_drops_the_data_until_it_is_promote
     let watch =
         |node: Node| async move { matches!(node.keyspace().watch("k", None).await.unwrap().next().await, Some(Ok(_))) };
     let mut watches = [0, 1].map(|machine| fleet.cluster.spawn(machine, watch));
-    let stream = |node: Node| async move { node.watch_stream().1.next().await };
+    let stream = |node: Node| async move { node.local().watch_stream().1.next().await };
     let mut streams = [0, 1].map(|machine| fleet.cluster.spawn(machine, stream));
     fleet.boot(&[3]);
     fleet.wait("the vote to move", |voters, learners| voters.contains(&Some(3)) && !learners.is_empty());

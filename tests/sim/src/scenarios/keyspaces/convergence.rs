@@ -80,7 +80,7 @@ impl Fleet {
             let is_catalog_only = node.is_catalog_only();
             let is_learner = learners.contains(&Some(machine));
             require(is_learner == is_catalog_only, || format!("m{machine} is changing its role: {status:?}"))?;
-            let is_empty = status.revision == Revision::INITIAL && status.keys == 0 && node.lease_count() == 0;
+            let is_empty = status.revision == Revision::INITIAL && status.keys == 0 && node.local().lease_count() == 0;
             assert!(!is_catalog_only || is_empty, "catalog-only m{machine} has data: {status:?}");
         }
         self.check_hashes(DEFAULT_KEYSPACE)

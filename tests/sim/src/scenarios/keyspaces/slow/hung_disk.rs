@@ -110,7 +110,7 @@ fn the_leader_stays_if_its_disk_pauses_or_all_disks_hang() {
     let mut fleet = start_with_small_buffers();
     let first = leader(&fleet, NAMED).unwrap();
     let node = replica(&fleet, first, NAMED);
-    let term = node.header().raft_term;
+    let term = node.local().header().raft_term;
     for (machines, seconds) in [(&[first][..], 2), (&[first], 2), (&[0, 1, 2], 6)] {
         machines.iter().for_each(|machine| fleet.cluster.machines[*machine].set_data_disk_hung(true));
         let writer = node.clone();
@@ -125,6 +125,6 @@ fn the_leader_stays_if_its_disk_pauses_or_all_disks_hang() {
         assert!(writes.try_recv().is_err(), "the writes should be waiting for the disk");
         machines.iter().for_each(|machine| fleet.cluster.machines[*machine].set_data_disk_hung(false));
         fleet.cluster.run_until("the writes", |_| !writes.is_empty());
-        assert_eq!(node.header().raft_term, term, "{machines:?}");
+        assert_eq!(node.local().header().raft_term, term, "{machines:?}");
     }
 }

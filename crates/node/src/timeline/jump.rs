@@ -1,8 +1,7 @@
-//! The rules for members and data from before timelines. Only they, and `released.rs` of the backup, decide by rank
-//! or by the distance of indexes.
+//! The jump in the log with which a recovery begins, and the decisions that follow from the distance of indexes.
 //!
-//! Those versions tell a recovered group from the lost one only by a jump in its log. They reject messages from far
-//! behind, and take a snapshot from far ahead. A new timeline therefore still starts with that jump.
+//! In data from before timelines, that jump is the only record of a recovery. A new timeline starts with one too, so
+//! that a message from the lost group is rejected even if it does not name its timeline.
 
 use crate::timeline::history::{self, timeline_id};
 use quorate_proto::fleet_v1::{LogPosition, Standing};

@@ -1,4 +1,4 @@
-//! Recognizes recoveries in the released formats of the archive, whose tracks and segments do not record them.
+//! Recognizes recoveries in older archives, whose tracks and segments do not record them.
 //!
 //! A recovery from a lost quorum continues from one survivor, which may lack writes that were archived. It resets the
 //! log, and usually bumps the revision. If the new log starts far ahead of the old one, the bump is optional.
