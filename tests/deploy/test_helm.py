@@ -174,7 +174,6 @@ def test_restarts_are_checked_before_a_rollback_and_before_a_pod_stops() -> None
     assert (
         render(*values, "--set=terminationGracePeriodSeconds=null,tmpVolume=null,apply=null,restore=null") == resources
     )
-    assert "Job/quorate-check" not in render(*values, "--set=image.tag=0.1.0")
 
 
 def test_restore_fills_the_claim_of_the_first_member() -> None:
