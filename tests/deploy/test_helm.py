@@ -170,7 +170,7 @@ def test_restarts_are_checked_before_a_rollback_and_before_a_pod_stops() -> None
     assert "--while-resolves=quorate-ready.default.svc.cluster.local." in command
     assert not resources["Service/quorate-ready"]["spec"].get("publishNotReadyAddresses")
 
-    # A release from an older chart has none of these values, and an image of version 0.1 lacks the command.
+    # A release from an older chart has none of these values.
     assert (
         render(*values, "--set=terminationGracePeriodSeconds=null,tmpVolume=null,apply=null,restore=null") == resources
     )

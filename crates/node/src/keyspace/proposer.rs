@@ -396,7 +396,7 @@ mod tests {
         let batch = encoder.finish();
         // Each batch fills an entry.
         let others = join_all((0..20).map(|_| group.accept_forwarded(batch.clone(), term)));
-        let (others, own) = join(others, node.put(put(Vec::new()))).await;
+        let (others, own) = join(others, node.local().execute(Txn::of(Op::Put(put(Vec::new()))))).await;
         assert!(others.iter().all(Result::is_ok));
         assert!(
             own.unwrap().header.revision < group.state.store.revision(),

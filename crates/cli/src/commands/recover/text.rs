@@ -92,7 +92,7 @@ fn awaits_choice(keyspace: &KeyspaceRecovery) -> bool {
 
 /// Equal for the keyspaces that one `--keep` decides.
 fn choice(keyspace: &KeyspaceRecovery) -> Vec<(&str, bool)> {
-    let mut sides: Vec<_> = keyspace.sides.iter().map(|side| (&side.name, side.is_kept)).collect();
+    let mut sides: Vec<_> = keyspace.sides.iter().map(|side| (side.name.as_str(), side.is_kept)).collect();
     sides.sort_unstable();
     sides
 }
@@ -135,7 +135,7 @@ fn own_writes(others: &[&KeyspaceRecovery], side: &TimelineSide) -> Option<Strin
 
 fn cost(group: &Group, kept: &TimelineSide) -> String {
     let is_lost = |side: &&TimelineSide| side.name != kept.name;
-    let losers: Vec<&str> = group[0].sides.iter().filter(is_lost).map(TimelineSide::label).collect();
+    let losers: Vec<&str> = group[0].sides.iter().filter(is_lost).map(|side| side.name.as_str()).collect();
     let largest =
         |keyspace: &&KeyspaceRecovery| keyspace.sides.iter().filter(is_lost).map(|side| side.disk_bytes).max();
     let space = match group.iter().filter_map(largest).sum() {

@@ -92,7 +92,7 @@ impl LocalKeyspace {
     async fn first_verdict(&self, needs_root: bool) -> Result<(), Error> {
         let caught_up = async {
             let mut backoff = Backoff::URGENT;
-            while self.default.catch_up().await.is_err() {
+            while self.catch_up().await.is_err() {
                 backoff.wait().await;
             }
         };

@@ -159,7 +159,7 @@ fn purge(edit: &mut CatalogEdit, deleted: Deleted, remembers: bool) {
 
 /// The request for the leader. It tells whether the keyspace has authentication on, once every member can record that.
 pub(crate) fn surveyed_deletion(request: KeyspaceDeleteRequest, record: &KeyspaceRecord, survey: &Survey) -> Kind {
-    if survey.member_without(|support| support.is_newer_than_0_4).is_some() {
+    if !survey.is_newer_than_0_4() {
         return Kind::Delete(request);
     }
     // Replicas that are down may return with their copies, which are then better protected needlessly than not at all.

@@ -65,8 +65,6 @@ impl OwnView {
             let store = &default.group.state.store;
             view.catalog = store.catalog().iter().map(|(id, value)| Row { id: *id, value: value.clone() }).collect();
             view.membership = store.membership();
-            view.membership = state.membership;
-            view.catalog = state.catalog;
             view.members = member_addresses(&default.group)?;
             view.report = Some(self.reporter.report(None)?);
         }
