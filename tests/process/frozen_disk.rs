@@ -141,7 +141,7 @@ fn the_only_worker_stays_free_for_probes() {
     });
 
     // Only the first step of that list finds its record in the cache.
-    runtime.block_on(node.range(serializable(KeyRange::Single("1".into())))).unwrap();
+    runtime.block_on(node.local().range(serializable(KeyRange::Single("1".into())))).unwrap();
     let long = serializable(KeyRange::From { start: "1".into() });
 
     let frozen = freezer.gate.write().unwrap();
@@ -151,19 +151,19 @@ fn the_only_worker_stays_free_for_probes() {
     let mut reads = Vec::new();
     for request in [serializable(KeyRange::Single("key".into())), all.clone(), sorted, long] {
         let node = node.clone();
-        reads.push(runtime.spawn(async move { node.range(request).await.unwrap().body.kvs }));
+        reads.push(runtime.spawn(async move { node.local().range(request).await.unwrap().body.kvs }));
     }
     let streamed = node.clone();
-    reads.push(
-        runtime.spawn(async move { streamed.range_chunks(all).await.unwrap().read_chunk(10, 1000).await.unwrap().kvs }),
-    );
+    reads.push(runtime.spawn(async move {
+        streamed.local().range_chunks(all).await.unwrap().read_chunk(10, 1000).await.unwrap().kvs
+    }));
     eventually_blocking("every read to reach the disk", || freezer.gets.load(SeqCst) >= reads.len());
 
     let (probed, (done, finished)) = (node.clone(), mpsc::channel());
     runtime.spawn(async move {
         assert!(!probed.is_standby() && probed.status().db_size_bytes > 0);
         assert!(probed.metrics_text().contains("etcd_mvcc_db_total_size_in_bytes"));
-        probed.range(serializable(KeyRange::Single("absent".into()))).await.unwrap();
+        probed.local().range(serializable(KeyRange::Single("absent".into()))).await.unwrap();
         done.send(()).unwrap();
     });
     finished.recv_timeout(WAIT_TIMEOUT).expect("probes do not wait for the disk");

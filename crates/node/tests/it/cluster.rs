@@ -341,7 +341,7 @@ async fn a_watch_on_a_follower_sees_every_change_once() {
     let nodes = start(&configs(dir.path(), &[EngineKind::Redb; 3])).await;
     let leader = nodes[0].status().leader.unwrap();
     let follower = nodes.iter().find(|n| n.member_id() != leader).unwrap();
-    let (control, mut stream) = follower.watch_stream();
+    let (control, mut stream) = follower.local().watch_stream();
     control.create(WatchCreate {
         watch_id: 0,
         range: KeyRange::From { start: bytes::Bytes::new() },
@@ -582,13 +582,13 @@ async fn a_restarted_follower_becomes_ready_under_steady_writes() {
     nodes.sort_by_key(Node::leads);
     let follower = nodes.remove(0);
     let leader = nodes.remove(0);
-    follower.put(put("before", "x")).await.unwrap();
+    write(&follower, Op::Put(put("before", "x"))).await.unwrap();
     let mut writers = tokio::task::JoinSet::new();
     for _ in 0..32 {
         let leader = leader.clone();
         writers.spawn(async move {
             // Writes may time out while the follower is down.
-            while leader.put(put("k", "v")).await != Err(Error::Stopped) {}
+            while write(&leader, Op::Put(put("k", "v"))).await != Err(Error::Stopped) {}
         });
         tokio::time::sleep(Duration::from_millis(3)).await;
     }
@@ -598,7 +598,7 @@ async fn a_restarted_follower_becomes_ready_under_steady_writes() {
 
     let follower = Node::start_in(config, slow).await.unwrap();
     tokio::time::timeout(WAIT_TIMEOUT, follower.wait_ready()).await.expect("ready under load").unwrap();
-    let local = follower.range(RangeRequest { serializable: true, ..get("before") }).await.unwrap();
+    let local = follower.local().range(RangeRequest { serializable: true, ..get("before") }).await.unwrap();
     assert_eq!(local.body.count, 1);
     writers.shutdown().await;
     follower.shutdown().await;
@@ -881,7 +881,7 @@ mod slow {
         has_leader_becomes(last[0], false).await;
         assert_eq!(last[0].status().leader, None, "no former leader is reported, itself included");
         assert!(matches!(
-            last[0].put(put("a", "b")).await,
+            write(&last[0], Op::Put(put("a", "b"))).await,
             Err(Error::NoLeader | Error::Timeout | Error::TimeoutLeaderFailure)
         ));
         last[0].shutdown().await;
@@ -903,7 +903,7 @@ mod slow {
         }
         let before = nodes[0].status();
         let leader = nodes.iter().find(|node| node.leads()).unwrap();
-        leader.put(put("large", &"v".repeat(900_000))).await.unwrap();
+        write(&leader, Op::Put(put("large", &"v".repeat(900_000)))).await.unwrap();
         for node in &nodes {
             let now = node.status();
             assert_eq!((now.leader, now.term), (before.leader, before.term));
@@ -984,7 +984,7 @@ mod slow {
         let back = Node::start_in(configs[offline].clone(), FaultyNetwork::blocking(&leader.config().listen_peer_urls))
             .await
             .unwrap();
-        assert_eq!(eventually("a quorum", async || leader.lease_keep_alive(id).await).await.body, ttl);
+        assert_eq!(eventually("a quorum", async || leader.local().lease_keep_alive(id).await).await.body, ttl);
         back.shutdown().await;
         leader.shutdown().await;
     }

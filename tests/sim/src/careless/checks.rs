@@ -64,7 +64,7 @@ impl Run {
         let keyspace = keyspace.to_owned();
         let all = RangeRequest::new(KeyRange::From { start: "m".into() });
         let response = self.call(machine, |node| async move {
-            node.in_keyspace(&keyspace)?.range(all).await.map_err(KeyspaceError::from)
+            node.in_keyspace(&keyspace)?.local().range(all).await.map_err(KeyspaceError::from)
         })?;
         Ok(response.body.kvs.iter().map(|kv| String::from_utf8_lossy(&kv.key).into_owned()).collect())
     }

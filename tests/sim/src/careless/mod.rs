@@ -15,7 +15,7 @@ use crate::random::Random;
 use crate::timeline::{self, Line};
 use parking_lot::Mutex;
 use quorate_backup::BackupOptions;
-use quorate_core::Put;
+use quorate_core::{Op, Put, Txn};
 use quorate_node::{Config, DEFAULT_KEYSPACE, Keyring, KeyspaceSettings, MasterKey, Node};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -174,7 +174,7 @@ impl Run {
         let acknowledged = self.acknowledged.clone();
         drop(self.cluster.spawn(machine, move |node| async move {
             let Ok(replica) = node.in_keyspace(keyspace) else { return };
-            if let Ok(response) = replica.put(put).await {
+            if let Ok(response) = replica.local().execute(Txn::of(Op::Put(put))).await {
                 acknowledged.lock().insert(write, response.header.revision.get());
             }
         }));

@@ -138,8 +138,12 @@ impl Run {
             let locked = self.call(machine, async move |node| {
                 let replica = node.in_keyspace(keyspace)?;
                 let lease = LeaseId::new(7);
-                replica.lease_grant(lease, LEASE_SECONDS).await?;
-                replica.put(Put { key: "lock".into(), lease, ..Put::default() }).await.map_err(KeyspaceError::from)
+                replica.local().lease_grant(lease, LEASE_SECONDS).await?;
+                replica
+                    .local()
+                    .execute(Txn::of(Op::Put(Put { key: "lock".into(), lease, ..Put::default() })))
+                    .await
+                    .map_err(KeyspaceError::from)
             });
             locked.expect("a lock");
         }

@@ -56,7 +56,8 @@ fn a_lease_expires_one_ttl_after_a_failover() {
     cluster.machines[leader].kill();
     cluster.run_until("a new leader", |cluster| followers.iter().any(|follower| leads(cluster, *follower)));
 
-    let leases = |cluster: &Cluster| followers.map(|follower| cluster.handles[follower].node().unwrap().lease_count());
+    let leases =
+        |cluster: &Cluster| followers.map(|follower| cluster.handles[follower].node().unwrap().local().lease_count());
     cluster.run_for(TTL - Duration::from_millis(100));
     assert_eq!(leases(&cluster), [1, 1], "the new leader grants the full TTL");
     cluster.run_for(Duration::from_millis(1100));
@@ -68,7 +69,7 @@ fn a_leader_hands_over_only_if_its_disk_is_slower_than_the_others() {
     /// Twice as long as a leader tolerates a slow disk.
     const SLOW_FOR: Duration = Duration::from_secs(6);
     let (mut cluster, leader, followers) = settled_cluster();
-    let term = |cluster: &Cluster| cluster.handles[leader].node().unwrap().header().raft_term;
+    let term = |cluster: &Cluster| cluster.handles[leader].node().unwrap().local().header().raft_term;
     let first_term = term(&cluster);
     cluster.machines.iter().for_each(|machine| machine.set_sync_ms((350, 350)));
     let _writes = cluster.spawn(followers[0], |node| async move {

@@ -106,7 +106,7 @@ fn a_lease_expires_on_time_while_authentication_is_being_enabled() {
     cluster.run_for(Duration::from_millis(1850));
     cluster.call(0, |node| async move { node.auth_change(AuthCommand::Enable).await }).unwrap();
     cluster.run_for(Duration::from_secs(1));
-    assert_eq!(cluster.handles[0].node().unwrap().lease_count(), 0);
+    assert_eq!(cluster.handles[0].node().unwrap().local().lease_count(), 0);
 }
 
 #[test]

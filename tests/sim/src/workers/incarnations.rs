@@ -5,7 +5,7 @@
 use super::Worker;
 use parking_lot::Mutex;
 use quorate_checker::history::{Entry, Op, Outcome, Seen};
-use quorate_core::{KeyRange, Put, RangeRequest};
+use quorate_core::{KeyRange, Op, Put, RangeRequest, Txn};
 use quorate_node::Node;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -56,11 +56,14 @@ impl Worker {
 async fn execute_register_op(replica: Node, op: Op) -> Outcome {
     let outcome = match op {
         Op::Put { key, value } => {
-            let response = replica.put(Put { key: key.into(), value: value.into(), ..Put::default() }).await;
+            let response = replica
+                .local()
+                .execute(Txn::of(Op::Put(Put { key: key.into(), value: value.into(), ..Put::default() })))
+                .await;
             response.map(|response| Outcome::Wrote { revision: response.header.revision.get() })
         }
         Op::Get { key, .. } => {
-            let response = replica.range(RangeRequest::new(KeyRange::Single(key.into()))).await;
+            let response = replica.local().range(RangeRequest::new(KeyRange::Single(key.into()))).await;
             response.map(|response| Outcome::Read {
                 revision: response.header.revision.get(),
                 seen: response.body.kvs.first().map(|kv| Seen {

@@ -110,7 +110,7 @@ impl World {
         let revision = |keyspace: &'static str| {
             let replicas = self.handles.iter().filter_map(|handle| handle.replica(keyspace));
             let covered = replicas.filter(|replica| replica.keyspace_settings().zones.is_none());
-            Some((keyspace, covered.map(|replica| replica.header().revision.get()).max()?))
+            Some((keyspace, covered.map(|replica| replica.local().header().revision.get()).max()?))
         };
         self.tenants.iter().filter_map(|tenant| revision(tenant.keyspace)).collect()
     }

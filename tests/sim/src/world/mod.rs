@@ -464,7 +464,7 @@ impl World {
 
     fn has_no_leases(&mut self) -> bool {
         let replicas = self.tenants.iter().flat_map(|it| self.handles.iter().map(|handle| handle.replica(it.keyspace)));
-        replicas.flatten().all(|replica| replica.lease_count() == 0)
+        replicas.flatten().all(|replica| replica.local().lease_count() == 0)
     }
 
     fn all_serve(&mut self) -> bool {

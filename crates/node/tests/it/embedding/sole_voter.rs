@@ -30,11 +30,11 @@ mod slow {
         let check = async {
             for _ in 0..100 {
                 let seen = async {
-                    let revision = second.header().revision;
-                    while second.header().revision == revision {
+                    let revision = second.local().header().revision;
+                    while second.local().header().revision == revision {
                         tokio::task::yield_now().await;
                     }
-                    let seen = second.header().revision;
+                    let seen = second.local().header().revision;
                     assert!(first.keyspace().get("k").await.unwrap().unwrap().mod_revision >= seen);
                 };
                 let put = async { second.db().put("k", "").await.unwrap() };
@@ -43,7 +43,7 @@ mod slow {
             }
         };
         let promote = eventually("the promotion", async || {
-            first.header().revision.get() > 40 && first.member_promote(second.member_id()).await.is_ok()
+            first.local().header().revision.get() > 40 && first.member_promote(second.member_id()).await.is_ok()
         });
         tokio::join!(check, promote);
 

@@ -124,7 +124,7 @@ impl RequestContext {
         let cluster = &self.shared().system;
         let is_own_root = self.system.keyspace_name() == name && self.user().is_some();
         if is_own_root && change == Change::Manage && !self.is_tenant() {
-            cluster.catch_up().await.map_err(status)?;
+            cluster.local().catch_up().await.map_err(status)?;
             if !cluster.auth().enabled() {
                 return Ok(cluster.clone());
             }

@@ -130,7 +130,7 @@ fn a_learner_copies_the_data_before_it_replaces_a_dead_voter() {
     let id = node(&fleet, 3).member_id();
     fleet.cluster.call(leader, move |node| async move { node.move_leader(id).await }).unwrap();
     assert_value(&mut fleet, DEFAULT_KEYSPACE, SECRET);
-    assert_eq!(node(&fleet, 3).lease_count(), 1);
+    assert_eq!(node(&fleet, 3).local().lease_count(), 1);
 }
 
 #[test]
@@ -158,7 +158,7 @@ fn a_power_cut_during_the_copy_leaves_the_member_catalog_only_or_complete() {
         fleet.cluster.run_until("the start", |cluster| cluster.handles[3].node().is_some());
     }
     assert!(cuts >= 3, "only {cuts} cuts");
-    assert_eq!((node(&fleet, 3).status().keys, node(&fleet, 3).lease_count()), (1, 1));
+    assert_eq!((node(&fleet, 3).status().keys, node(&fleet, 3).local().lease_count()), (1, 1));
     fleet.eventually(Fleet::check_default_keyspace);
     assert_value(&mut fleet, DEFAULT_KEYSPACE, SECRET);
 }

@@ -52,7 +52,7 @@ impl Idle {
     }
 
     fn term(&self) -> u64 {
-        self.replica(self.leader).header().raft_term.get()
+        self.replica(self.leader).local().header().raft_term.get()
     }
 
     fn block(&self, from: usize, to: usize) {
@@ -107,7 +107,7 @@ fn a_leader_that_can_send_but_not_receive_is_replaced_and_reports_no_quorum() {
     idle.fleet.run_for(idle.election * 11 / 10);
     assert_eq!(idle.metric(idle.leader, "has_leader"), 0);
     idle.fleet.run_for(idle.election);
-    assert!(idle.replica(idle.followers[0]).header().raft_term.get() > idle.term(), "no election has begun");
+    assert!(idle.replica(idle.followers[0]).local().header().raft_term.get() > idle.term(), "no election has begun");
     // The vote can split, with or without quiescence.
     idle.fleet.run_for(idle.election * 2);
     assert!(idle.a_follower_leads());
@@ -159,7 +159,7 @@ fn a_keyspace_quiesces_while_a_member_is_down_and_that_catches_up_when_it_return
     assert_eq!([idle.leader, up].map(|machine| idle.metric(machine, "is_quiescent")), [1; 2]);
     idle.fleet.boot(&[down]);
     idle.fleet.wait_healthy();
-    assert_eq!(idle.replica(down).header().revision, idle.replica(up).header().revision);
+    assert_eq!(idle.replica(down).local().header().revision, idle.replica(up).local().header().revision);
     assert_eq!(idle.term(), term);
 }
 

@@ -37,9 +37,9 @@ fn start() -> Fleet {
     fleet.create_keyspace(NAMED, settings(3, "abc"));
     fleet.wait_healthy();
     for keyspace in [DEFAULT_KEYSPACE, NAMED] {
-        let granted = fleet
-            .cluster
-            .call(0, move |node| async move { node.in_keyspace(keyspace).unwrap().lease_grant(LEASE, 600).await });
+        let granted = fleet.cluster.call(0, move |node| async move {
+            node.in_keyspace(keyspace).unwrap().local().lease_grant(LEASE, 600).await
+        });
         granted.unwrap();
     }
     fleet

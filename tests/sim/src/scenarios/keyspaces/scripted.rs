@@ -4,7 +4,7 @@ use super::{new_fleet, replica_files, settings};
 use crate::cluster::{Cluster, DEAD_MEMBER_TIMEOUT};
 use crate::scenarios::fleet::Fleet;
 use crate::scenarios::incompressible;
-use quorate_core::{KeyRange, Put, RangeRequest};
+use quorate_core::{KeyRange, Op, Put, RangeRequest, Txn};
 use quorate_node::{Config, DEFAULT_KEYSPACE, Error, KEYSPACES_DIR, KeyspaceError, Node};
 use quorate_wal::Disk;
 use std::path::PathBuf;
@@ -31,14 +31,14 @@ pub(super) fn holders(fleet: &Fleet, keyspace: &str) -> Vec<usize> {
 pub(super) fn put(fleet: &mut Fleet, keyspace: &str, value: &str) {
     let (machine, replica) = fleet.serving(keyspace).pop().expect("no member serves the keyspace");
     let put = Put { key: "k".into(), value: value.to_owned().into(), ..Put::default() };
-    fleet.cluster.call(machine, |_| async move { replica.put(put).await }).unwrap();
+    fleet.cluster.call(machine, |_| async move { replica.local().execute(Txn::of(Op::Put(put))).await }).unwrap();
 }
 
 #[track_caller]
 pub(super) fn assert_value(fleet: &mut Fleet, keyspace: &str, expected: &str) {
     let (machine, replica) = fleet.serving(keyspace).pop().expect("no member serves the keyspace");
     let request = RangeRequest::new(KeyRange::Single("k".into()));
-    let response = fleet.cluster.call(machine, |_| async move { replica.range(request).await });
+    let response = fleet.cluster.call(machine, |_| async move { replica.local().range(request).await });
     assert_eq!(response.unwrap().body.kvs[0].value, expected);
 }
 
@@ -241,9 +241,9 @@ fn a_replica_does_not_campaign_with_the_vote_of_an_earlier_one_on_its_member() {
 
     fleet.update_keyspace("nomad", settings(1, "a"));
     let replica = |cluster: &Cluster| cluster.handles[0].node().unwrap().local_replicas().pop().map(|(_, it)| it);
-    fleet
-        .cluster
-        .run_until("the first entries", |cluster| replica(cluster).is_some_and(|it| it.header().revision.get() > 1));
+    fleet.cluster.run_until("the first entries", |cluster| {
+        replica(cluster).is_some_and(|it| it.local().header().revision.get() > 1)
+    });
     fleet.cluster.set_isolated(0, true);
     fleet.run_for(Duration::from_secs(2));
     let replica = replica(&fleet.cluster).unwrap();

@@ -96,7 +96,7 @@ impl World {
     /// Checks that each term has at most one leader, and that a replica's term never decreases.
     fn check_replica(&mut self, replicas: &mut Replicas, machine: usize, id: u32, replica: &Node) {
         let name = replica.keyspace_name();
-        let term = replica.header().raft_term.get();
+        let term = replica.local().header().raft_term.get();
         self.check_term(machine, replicas.terms.entry(id).or_default(), term, name);
         if !replica.leads() {
             return;

@@ -4,7 +4,7 @@ use crate::scenarios::fleet::Fleet;
 use crate::scenarios::incompressible;
 use crate::scenarios::keyspaces::scripted::{holders, put, start};
 use crate::scenarios::keyspaces::settings;
-use quorate_core::Put;
+use quorate_core::{Op, Put, Txn};
 use quorate_node::Node;
 use std::time::Duration;
 
@@ -44,7 +44,7 @@ fn write_long_log(fleet: &mut Fleet) {
     fleet.cluster.call(machine, |_| async move {
         let put = Put { key: "k".into(), value: incompressible(1 << 10).into(), ..Put::default() };
         for _ in 0..ENTRIES {
-            replica.put(put.clone()).await.unwrap();
+            replica.local().execute(Txn::of(Op::Put(put.clone()))).await.unwrap();
         }
     });
 }
@@ -60,7 +60,7 @@ fn start_with_joining_replica() -> (Fleet, Node) {
 }
 
 fn is_far_behind(replica: &Node) -> bool {
-    replica.header().revision.get() < ENTRIES as i64 / 2
+    replica.local().header().revision.get() < ENTRIES as i64 / 2
 }
 
 #[test]
@@ -96,7 +96,9 @@ fn a_voter_with_a_backlog_is_reported_and_passes_on_an_election_that_it_wins() {
     fleet.cluster.network.set_link(old_leader, third, |link| link.blocked = true);
     fleet
         .cluster
-        .call(old_leader, |_| async move { replica.put(Put { key: "k".into(), ..Put::default() }).await })
+        .call(old_leader, |_| async move {
+            replica.local().execute(Txn::of(Op::Put(Put { key: "k".into(), ..Put::default() }))).await
+        })
         .unwrap();
     fleet.cluster.machines[old_leader].kill();
     let slow = local_replica(&fleet, SLOW).unwrap();
@@ -111,7 +113,7 @@ fn a_voter_with_a_backlog_is_reported_and_passes_on_an_election_that_it_wins() {
 #[test]
 fn a_disk_that_fills_under_a_new_replica_blocks_no_write() {
     let (mut fleet, joining) = start_with_joining_replica();
-    fleet.cluster.run_until("it to apply entries", |_| joining.header().revision.get() > 1);
+    fleet.cluster.run_until("it to apply entries", |_| joining.local().header().revision.get() > 1);
     drop(joining);
     let disk = fleet.cluster.machines[SLOW].disk.clone();
     for capacity in [Some(disk.used_bytes()), None] {

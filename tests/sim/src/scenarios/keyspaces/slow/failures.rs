@@ -176,7 +176,7 @@ fn a_keyspace_is_created_although_its_first_candidate_dies_after_the_votes() {
     drop(fleet.cluster.spawn(0, |node| async move { node.create_keyspace("orders", settings(3, ""), None).await }));
     let has_voted = |cluster: &Cluster, machine: usize| {
         let replicas = cluster.handles[machine].node().unwrap().local_replicas();
-        replicas.iter().any(|(_, replica)| replica.header().raft_term.get() > 0)
+        replicas.iter().any(|(_, replica)| replica.local().header().raft_term.get() > 0)
     };
     fleet.cluster.run_until("a candidate", |cluster| (0..3).any(|machine| has_voted(cluster, machine)));
     let candidate = (0..3).find(|machine| has_voted(&fleet.cluster, *machine)).unwrap();

@@ -4,7 +4,7 @@ use crate::scenarios::fleet::Fleet;
 use crate::scenarios::incompressible;
 use crate::scenarios::keyspaces::scripted::start;
 use crate::scenarios::keyspaces::settings;
-use quorate_core::Put;
+use quorate_core::{Op, Put, Txn};
 use quorate_node::{DEFAULT_KEYSPACE, Error, Node};
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ fn replica(fleet: &Fleet, machine: usize, keyspace: &str) -> Node {
 
 fn leader(fleet: &Fleet, keyspace: &str) -> Option<usize> {
     let leaders = fleet.serving(keyspace).into_iter().filter(|(_, replica)| replica.leads());
-    leaders.max_by_key(|(_, replica)| replica.header().raft_term).map(|(machine, _)| machine)
+    leaders.max_by_key(|(_, replica)| replica.local().header().raft_term).map(|(machine, _)| machine)
 }
 
 /// Makes `count` writes, each of which fills a write buffer.
@@ -37,7 +37,12 @@ fn write(fleet: &mut Fleet, machine: usize, keyspace: &str, count: usize) -> Res
     fleet.cluster.call(machine, move |_| async move {
         for _ in 0..count {
             replica
-                .put(Put { key: "k".into(), value: incompressible(WRITE_BUFFER_BYTES).into(), ..Put::default() })
+                .local()
+                .execute(Txn::of(Op::Put(Put {
+                    key: "k".into(),
+                    value: incompressible(WRITE_BUFFER_BYTES).into(),
+                    ..Put::default()
+                })))
                 .await?;
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
@@ -58,7 +63,7 @@ fn the_leader_hands_over_and_wins_no_election_until_its_disk_works() {
 
         // Readiness probes make such a read.
         let reader = stuck.clone();
-        assert!(fleet.cluster.call(hung, |_| async move { reader.catch_up().await }).is_err());
+        assert!(fleet.cluster.call(hung, |_| async move { reader.local().catch_up().await }).is_err());
         assert!(stuck.is_stalled());
         let forwarded = fleet.cluster.call(hung, move |node| async move {
             node.open_keyspace(keyspace).await.unwrap().put("forwarded", "v").await.map(drop)
@@ -117,7 +122,7 @@ fn the_leader_stays_if_its_disk_pauses_or_all_disks_hang() {
         let mut writes = fleet.cluster.spawn(first, |_| async move {
             let put = Put { key: "k".into(), value: incompressible(WRITE_BUFFER_BYTES).into(), ..Put::default() };
             for _ in 0..6 {
-                writer.put(put.clone()).await.unwrap();
+                writer.local().execute(Txn::of(Op::Put(put.clone()))).await.unwrap();
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
         });

@@ -5,7 +5,7 @@ use super::recovery::{assert_in_trash, out_of_service, recover, recover_all, req
 use crate::scenarios::fleet::Fleet;
 use crate::scenarios::keyspaces::scripted::{assert_value, holders, put, wait_for_leader_of};
 use crate::scenarios::keyspaces::settings;
-use quorate_core::{KeyRange, LeaseId, Put, RangeRequest, Revision};
+use quorate_core::{KeyRange, LeaseId, Op, Put, RangeRequest, Revision, Txn};
 use quorate_node::{DEFAULT_KEYSPACE, Node};
 use std::time::Duration;
 
@@ -36,7 +36,10 @@ where
 #[track_caller]
 fn put_via(fleet: &mut Fleet, machine: usize, keyspace: &str, value: &'static str) -> Revision {
     let put = Put { key: "k".into(), value: value.into(), ..Put::default() };
-    call_via(fleet, machine, keyspace, |replica| async move { replica.put(put).await }).unwrap().header.revision
+    call_via(fleet, machine, keyspace, |replica| async move { replica.local().execute(Txn::of(Op::Put(put))).await })
+        .unwrap()
+        .header
+        .revision
 }
 
 /// Recovers m0, and boots m1 and m2 without a link to it. A lease of each keyspace expires on both sides.
@@ -46,8 +49,12 @@ fn recover_beside_a_returning_site() -> Fleet {
         put_via(&mut fleet, 0, keyspace, "before");
         call_via(&mut fleet, 0, keyspace, |replica| async move {
             let lease = LeaseId::new(7);
-            replica.lease_grant(lease, LEASE_SECONDS as i64).await.unwrap();
-            replica.put(Put { key: "lock".into(), lease, ..Put::default() }).await.unwrap();
+            replica.local().lease_grant(lease, LEASE_SECONDS as i64).await.unwrap();
+            replica
+                .local()
+                .execute(Txn::of(Op::Put(Put { key: "lock".into(), lease, ..Put::default() })))
+                .await
+                .unwrap();
         });
     }
     kill(&mut fleet, &[1, 2]);
@@ -83,7 +90,8 @@ fn keep_with_history(fleet: &mut Fleet, machine: usize, keep_history: bool) {
     for (keyspace, old, kept) in revisions {
         for member in 0..3 {
             let past = RangeRequest { revision: old, ..RangeRequest::new(KeyRange::Single("k".into())) };
-            let read = call_via(fleet, member, keyspace, |replica| async move { replica.range(past).await }).unwrap();
+            let read =
+                call_via(fleet, member, keyspace, |replica| async move { replica.local().range(past).await }).unwrap();
             assert_eq!((read.header.revision, &read.body.kvs[0].value[..]), (kept, &b"old"[..]), "{keyspace}");
         }
     }
