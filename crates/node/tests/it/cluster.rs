@@ -291,7 +291,7 @@ async fn three_nodes_of_different_engines_agree_and_survive_the_loss_of_the_lead
     let configs = configs(dir.path(), &[EngineKind::Redb, EngineKind::Sled, EngineKind::Redb]);
     let mut nodes = start(&configs).await;
     for (i, node) in nodes.iter().enumerate() {
-        write(&node, Op::Put(put(&format!("from{i}"), "x"))).await.unwrap();
+        write(node, Op::Put(put(&format!("from{i}"), "x"))).await.unwrap();
         // Written through one member, read through every other.
         for other in &nodes {
             assert_eq!(value(other, &format!("from{i}")).await.as_deref(), Some("x"));
@@ -310,7 +310,7 @@ async fn three_nodes_of_different_engines_agree_and_survive_the_loss_of_the_lead
     lost.shutdown().await;
     drop(lost);
     for node in &nodes {
-        write(&node, Op::Put(put("after", "loss"))).await.unwrap();
+        write(node, Op::Put(put("after", "loss"))).await.unwrap();
         assert_eq!(value(node, "after").await.as_deref(), Some("loss"));
     }
     nodes.push(start(&configs[at..=at]).await.remove(0));
@@ -376,7 +376,7 @@ async fn leases_expire_and_delete_their_keys() {
     let (id, ttl) = nodes[0].local().lease_grant(LeaseId::NONE, 1).await.unwrap().body;
     assert_eq!(ttl, 5, "raised to the minimum");
     for (i, node) in nodes.iter().enumerate() {
-        write(&node, Op::Put(Put { lease: id, ..put(&format!("l{i}"), "x") })).await.unwrap();
+        write(node, Op::Put(Put { lease: id, ..put(&format!("l{i}"), "x") })).await.unwrap();
     }
     tokio::time::sleep(Duration::from_secs(1)).await;
     let renewed = tokio::time::Instant::now();
@@ -427,7 +427,7 @@ async fn a_blocked_caller_runtime_does_not_stop_replication() {
     let nodes = start(&configs(dir.path(), &[EngineKind::Redb, EngineKind::Redb, EngineKind::Redb])).await;
     let use_every_member = async {
         for (number, node) in nodes.iter().enumerate() {
-            write(&node, Op::Put(put("k", &number.to_string()))).await.unwrap();
+            write(node, Op::Put(put("k", &number.to_string()))).await.unwrap();
             assert_eq!(value(&nodes[(number + 1) % 3], "k").await, Some(number.to_string()));
         }
     };
@@ -903,7 +903,7 @@ mod slow {
         }
         let before = nodes[0].status();
         let leader = nodes.iter().find(|node| node.leads()).unwrap();
-        write(&leader, Op::Put(put("large", &"v".repeat(900_000)))).await.unwrap();
+        write(leader, Op::Put(put("large", &"v".repeat(900_000)))).await.unwrap();
         for node in &nodes {
             let now = node.status();
             assert_eq!((now.leader, now.term), (before.leader, before.term));

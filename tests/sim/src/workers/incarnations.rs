@@ -5,7 +5,7 @@
 use super::Worker;
 use parking_lot::Mutex;
 use quorate_checker::history::{Entry, Op, Outcome, Seen};
-use quorate_core::{KeyRange, Op, Put, RangeRequest, Txn};
+use quorate_core::{KeyRange, Op as CoreOp, Put, RangeRequest, Txn};
 use quorate_node::Node;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -58,7 +58,7 @@ async fn execute_register_op(replica: Node, op: Op) -> Outcome {
         Op::Put { key, value } => {
             let response = replica
                 .local()
-                .execute(Txn::of(Op::Put(Put { key: key.into(), value: value.into(), ..Put::default() })))
+                .execute(Txn::of(CoreOp::Put(Put { key: key.into(), value: value.into(), ..Put::default() })))
                 .await;
             response.map(|response| Outcome::Wrote { revision: response.header.revision.get() })
         }
