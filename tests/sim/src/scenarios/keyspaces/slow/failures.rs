@@ -6,7 +6,7 @@ use crate::scenarios::incompressible;
 use crate::scenarios::keyspaces::scripted::{assert_value, put, replica_id, start};
 use crate::scenarios::keyspaces::{new_fleet, settings};
 use futures::FutureExt;
-use quorate_core::{Alarm, AlarmKind, Put};
+use quorate_core::{Alarm, AlarmKind, Op, Put, Txn};
 use quorate_node::{Config, Error, KEYSPACES_DIR, KeyspaceError};
 use quorate_wal::Disk;
 use std::path::PathBuf;
@@ -47,7 +47,7 @@ fn a_keyspace_without_a_quorum_does_not_make_the_log_grow() {
     let (leader, replica) = fleet.serving("stuck").into_iter().find(|(_, replica)| replica.leads()).unwrap();
     fleet.cluster.machines[1 - leader].kill();
     let uncommitted = Put { key: "k".into(), value: "uncommitted".into(), ..Put::default() };
-    drop(fleet.cluster.spawn(leader, |_| async move { replica.put(uncommitted).await }));
+    drop(fleet.cluster.spawn(leader, |_| async move { replica.local().execute(Txn::of(Op::Put(uncommitted))).await }));
     fleet.run_for(Duration::from_secs(3));
     // Fills 30 segments.
     for _ in 0..120 {
