@@ -834,8 +834,8 @@ async fn a_large_reply_shows_the_state_within_its_transaction() {
     let txn = Txn { success: vec![Op::Put(put("long/new", "v")), all.clone(), delete, all], ..Txn::default() };
     let response = node.local().execute(txn).await.unwrap();
     let sizes = response.body.responses.iter().map(|reply| match reply {
-        quorate_core::OpReply::Range { reply, .. } => reply.kvs.iter().map(|kv| kv.value.len()).sum(),
-        quorate_core::OpReply::DeleteRange { prev_kvs, .. } => prev_kvs.iter().map(|kv| kv.value.len()).sum(),
+        OpReply::Range { reply, .. } => reply.kvs.iter().map(|kv| kv.value.len()).sum(),
+        OpReply::DeleteRange { prev_kvs, .. } => prev_kvs.iter().map(|kv| kv.value.len()).sum(),
         _ => 0,
     });
     assert_eq!(sizes.collect::<Vec<usize>>(), [0, (6 << 20) + 1, 6 << 20, 1]);
@@ -1036,7 +1036,8 @@ mod slow {
             }
         }
         assert!(matches!(delete("0", ":").await, Err(Error::AnswerTooLarge { .. })));
-        assert_eq!(delete("few/", "few0").await.unwrap().body.0, 2);
+        let responses = delete("few/", "few0").await.unwrap().body.responses;
+        assert!(matches!(responses[..], [OpReply::DeleteRange { deleted: 2, .. }]));
         node.shutdown().await;
     }
 }
