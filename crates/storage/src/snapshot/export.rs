@@ -131,7 +131,8 @@ impl Exporter {
         self.check_complete_if(items.bytes() == 0).map(|()| items.finish())
     }
 
-    /// Skips the next record without decompressing it. Returns its revision and the size that [`codec`](quorate_core::codec) gives it.
+    /// Skips the next record without decompressing it. Returns its revision and the size that
+    /// [`codec`](quorate_core::codec) gives it.
     #[doc(hidden)]
     pub fn next_size(&mut self) -> Result<Option<(Rev, usize)>> {
         let size = self.next_record()?.map(|raw| (raw.rev, raw.plain_bytes().saturating_sub(rows::RECORD_FLAG_BYTES)));
