@@ -99,14 +99,14 @@ fn a_lease_expires_on_time_while_authentication_is_being_enabled() {
         ] {
             node.auth_change(command).await.unwrap();
         }
-        node.lease_grant(LeaseId::new(1), 2).await.unwrap();
+        node.local().lease_grant(LeaseId::new(1), 2).await.unwrap();
     });
     // The revocation is proposed while the change before it waits for the disk.
     cluster.machines[0].set_sync_ms((300, 300));
     cluster.run_for(Duration::from_millis(1850));
     cluster.call(0, |node| async move { node.auth_change(AuthCommand::Enable).await }).unwrap();
     cluster.run_for(Duration::from_secs(1));
-    assert_eq!(cluster.handles[0].node().unwrap().lease_count(), 0);
+    assert_eq!(cluster.handles[0].node().unwrap().local().lease_count(), 0);
 }
 
 #[test]

@@ -104,8 +104,7 @@ impl Deletions {
         Ok(())
     }
 
-    /// Fails if a deletion would promise an undelete that the members which responded cannot give. An earlier version
-    /// erases its replica, and drops the tombstones if it becomes the leader.
+    /// Fails if a deletion would promise an undelete that the members which responded cannot give.
     ///
     /// A member keeps a copy only with half of its reserve spare. Its reserve is taken to be `reserve_bytes`.
     pub fn check_keepable(
@@ -118,15 +117,13 @@ impl Deletions {
             return Ok(());
         }
         let has_space = |replica: &Replica| survey.has_disk_space(replica.member_id, reserve_bytes / 2);
-        let cause = match survey.member_without(|support| support.knows_undelete) {
-            Some(member) => format!("member {member} runs a version without a trash"),
-            None if !votes(record, has_space).has_quorum() => "its members are short of disk space".to_owned(),
-            None => return Ok(()),
-        };
+        if votes(record, has_space).has_quorum() {
+            return Ok(());
+        }
         let name = &record.name;
         Err(KeyspaceError::Placement(format!(
-            "keyspace {name:?} could not be undeleted, because {cause}; nothing was deleted. To erase it for good, run \
-             `quorate keyspace delete {name} --purge`"
+            "keyspace {name:?} could not be undeleted, because its members are short of disk space; nothing was \
+             deleted. To erase it for good, run `quorate keyspace delete {name} --purge`"
         )))
     }
 
@@ -183,7 +180,7 @@ fn purge(edit: &mut CatalogEdit, deleted: Deleted, remembers: bool) {
 
 /// The request for the leader. It tells whether the keyspace has authentication on, once every member can record that.
 pub(crate) fn surveyed_deletion(request: KeyspaceDeleteRequest, record: &KeyspaceRecord, survey: &Survey) -> Kind {
-    if survey.member_without(|support| support.is_newer_than_0_4).is_some() {
+    if !survey.is_newer_than_0_4() {
         return Kind::Delete(request);
     }
     Kind::SurveyedDelete(with_auth_switch(request, record, survey))
