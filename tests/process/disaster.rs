@@ -141,9 +141,46 @@ async fn a_member_removed_while_down_exits_and_logs_why() {
     cluster.restart(removed);
     let status = cluster.wait_exit(removed).await;
     if cluster.is_quorate() {
-        assert!(!status.success());
+        assert_eq!(status.code(), Some(3));
         assert!(cluster.log(removed).contains("the member has been permanently removed from the cluster"));
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_removed_member_joins_again_once_its_member_directory_is_deleted() {
+    let Some(_) = Quorate::find() else { return };
+    let Some(mut cluster) = Cluster::start(ClusterSpec::new(1)).await else { return };
+    let second = join(&mut cluster, 0).await;
+    let id = cluster.member_id(0, second).await.expect("the member ID");
+    let client = cluster.client(0);
+    eventually("the removal", async || {
+        client.with_deadline(client.cluster().member_remove(MemberRemoveRequest { id })).await
+    })
+    .await;
+    assert_eq!(cluster.wait_exit(second).await.code(), Some(3));
+
+    let dir = cluster.data_dir(second);
+    std::fs::remove_dir_all(dir.join("member")).unwrap();
+    let added = MemberAddRequest { peer_urls: vec![cluster.peer_url(second)], is_learner: false };
+    // An addition in the same second as the first would get the removed ID.
+    eventually("the addition", async || client.with_deadline(client.cluster().member_add(added.clone())).await).await;
+    cluster.restart(second);
+    cluster.wait_member_serving(second).await;
+    assert!(dir.join("removed/IDENTITY").exists(), "the old data is kept");
+    assert!(!dir.join("RETIRED").exists());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replacing_a_mistyped_name_changes_nothing() {
+    let Some(quorate) = Quorate::find() else { return };
+    let Some(cluster) = Cluster::start(ClusterSpec::new(1)).await else { return };
+    let endpoint = cluster.endpoint(0);
+    for name in ["db4", "node4"] {
+        let args = ["--endpoints", &endpoint, "member", "replace", name, "new", "--peer-urls=http://127.0.0.1:1"];
+        let (_, output) = quorate.run_failing(&args);
+        assert!(output.contains("no member has the name or ID"), "{output}");
+    }
+    assert_eq!(member_count(&cluster.client(0)).await, 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -21,7 +21,8 @@ impl Quorum {
             } else {
                 replica.role() == ReplicaRole::Learner
             };
-            (replica.member_name.clone(), Vote::new(!is_learner, is_running(replica) && !replica.is_stalled))
+            let vote = Vote::new(!is_learner, is_running(replica) && !replica.is_stalled);
+            (replica.member_name.clone(), if vote == Vote::Up && replica.is_stopping { Vote::Stopping } else { vote })
         });
         Self { keyspace: keyspace.name.clone(), votes: votes.collect() }
     }

@@ -579,7 +579,7 @@ pub struct Replica {
 pub struct Request {
     #[prost(
         oneof = "request::Kind",
-        tags = "1, 20, 2, 7, 8, 9, 12, 13, 14, 3, 4, 5, 6, 10, 11, 15, 16"
+        tags = "1, 20, 2, 7, 8, 9, 12, 13, 14, 140, 3, 4, 5, 6, 10, 11, 15, 16"
     )]
     pub kind: ::core::option::Option<request::Kind>,
 }
@@ -611,6 +611,9 @@ pub mod request {
         /// To the leader of the keyspace with this ID. Pauses its writes, and responds once its backups have the earlier ones.
         #[prost(uint32, tag = "14")]
         CompleteBackups(u32),
+        /// To a member that is about to be removed, repeatedly. Starts its drain delay, and returns its report.
+        #[prost(message, tag = "140")]
+        AnnounceRemoval(super::Empty),
         /// The remaining ones go to the leader of the default keyspace.
         #[prost(message, tag = "3")]
         Create(super::Create),
@@ -845,6 +848,12 @@ pub struct MemberReport {
     /// Whether a client certificate can name a user on it.
     #[prost(bool, tag = "13")]
     pub has_client_cert_auth: bool,
+    /// Whether it is about to shut down or to be removed.
+    #[prost(bool, tag = "140")]
+    pub is_stopping: bool,
+    /// Whether load balancers may still send it requests, because it has a drain delay that has not passed.
+    #[prost(bool, tag = "141")]
+    pub needs_drain_delay: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReplicaReport {

@@ -2980,6 +2980,9 @@ pub struct ReplicaStatus {
     /// Whether it responds, but makes no progress.
     #[prost(bool, tag = "8")]
     pub is_stalled: bool,
+    /// Whether its member still runs, but is about to shut down or to be removed.
+    #[prost(bool, tag = "140")]
+    pub is_stopping: bool,
 }
 /// Requests that a member be emptied.
 #[non_exhaustive]

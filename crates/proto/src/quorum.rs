@@ -21,7 +21,9 @@ pub enum Loss {
 pub enum Vote {
     /// A voter that works.
     Up,
-    /// A voter that does not.
+    /// A voter that works, but is about to stop. It is part of today's quorum, and of no later one.
+    Stopping,
+    /// A voter that does not work.
     Down,
     /// It has no vote.
     Learner,
@@ -61,7 +63,7 @@ impl<M: PartialEq> Votes<M> {
 
     /// Whether a majority of the voters is up.
     pub fn has_quorum(&self) -> bool {
-        self.count(Vote::Up) > self.count(Vote::Down)
+        self.count(Vote::Up) + self.count(Vote::Stopping) > self.count(Vote::Down)
     }
 
     /// Whether the keyspace can lose `member` in this way now.
@@ -70,25 +72,25 @@ impl<M: PartialEq> Votes<M> {
             return true;
         }
         let others = |vote| self.members(vote).filter(|other| *other != member).count();
-        let voters = self.count(Vote::Up) + self.count(Vote::Down);
+        let voters = self.0.len() - self.count(Vote::Learner);
         let keeps_quorum = others(Vote::Up) > voters / 2;
         match how {
-            Loss::Restart => keeps_quorum || !self.has_quorum() || self.awaited().next().is_none(),
+            Loss::Restart => keeps_quorum || !self.has_quorum() || self.awaited().all(|awaited| awaited == member),
             Loss::Disk => keeps_quorum,
-            Loss::Removal => others(Vote::Up) > others(Vote::Down),
+            Loss::Removal => others(Vote::Up) > others(Vote::Down) + others(Vote::Stopping),
         }
     }
 
     /// The members that would let the keyspace tolerate another failure, once they are up and vote.
     pub fn awaited(&self) -> impl Iterator<Item = &M> {
         // Two voters and a learner are three replicas of which one is being replaced.
-        let is_pair = self.count(Vote::Up) == 2 && self.count(Vote::Down) == 0;
-        self.members(if is_pair { Vote::Learner } else { Vote::Down })
+        let is_pair = self.count(Vote::Up) == 2 && self.count(Vote::Down) + self.count(Vote::Stopping) == 0;
+        self.members(if is_pair { Vote::Learner } else { Vote::Down }).chain(self.members(Vote::Stopping))
     }
 
     /// Counts the member's voter as up from now on.
     pub fn bring_back(&mut self, member: &M) {
-        for (_, vote) in self.0.iter_mut().filter(|(holder, vote)| holder == member && *vote == Vote::Down) {
+        for (_, vote) in self.0.iter_mut().filter(|(holder, vote)| holder == member && *vote != Vote::Learner) {
             *vote = Vote::Up;
         }
     }
@@ -112,9 +114,16 @@ mod tests {
             ("udd", [true, false, false]),
             ("ddu", [true, false, false]),
             ("luud", [true, true, true]),
+            ("suu", [true, true, true]),
+            ("uus", [false, false, false]),
+            ("uss", [false, false, false]),
+            ("usd", [false, false, false]),
+            ("sud", [false, false, false]),
+            ("uuuus", [true, true, true]),
+            ("s", [true, false, false]),
         ] {
-            let votes: Votes<_> =
-                replicas.chars().map(|letter| Vote::new(letter != 'l', letter == 'u')).enumerate().collect();
+            let vote = |letter| if letter == 's' { Vote::Stopping } else { Vote::new(letter != 'l', letter == 'u') };
+            let votes: Votes<_> = replicas.chars().map(vote).enumerate().collect();
             let ways = [Loss::Restart, Loss::Disk, Loss::Removal];
             assert_eq!(ways.map(|how| votes.can_lose(&0, how)), expected, "{replicas}");
             assert_eq!(ways.map(|how| votes.can_lose(&9, how)), [true; 3], "{replicas}");

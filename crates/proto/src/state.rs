@@ -133,6 +133,9 @@ pub const SPLIT_BRAIN: &str = "split brain:";
 /// Among the `errors` in the health of a voter that cannot acknowledge writes yet, however few entries it lacks.
 pub const RECEIVING_SNAPSHOT: &str = "it is catching up from a snapshot";
 
+/// Among the `errors` in the health of a member that still runs, but is about to shut down or to be removed.
+pub const SHUTTING_DOWN: &str = "it is shutting down";
+
 /// An entry of a member's `errors`. etcd's Status call has no other field for these.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberError<'a> {

@@ -42,6 +42,11 @@ impl StartError {
         Self::Node(quorate_node::Error::Removed(RETIRED.to_owned()))
     }
 
+    /// A removed autopilot member that needs a new process to rejoin. Its service manager must restart it.
+    pub(crate) fn must_rejoin() -> Self {
+        Self::Process(std::io::Error::other("this member was removed, and needs a restart to rejoin"))
+    }
+
     pub(crate) fn config(text: impl Into<String>) -> Self {
         Self::Config(text.into())
     }
@@ -53,7 +58,7 @@ impl StartError {
             Self::Usage(error) => u8::try_from(error.exit_code()).unwrap_or(2),
             Self::Config(_) => 2,
             // A distinct code lets a service manager skip a pointless restart.
-            Self::Node(quorate_node::Error::Removed(reason)) if reason == RETIRED => 3,
+            Self::Node(quorate_node::Error::Removed(_)) => 3,
             Self::Listen { .. } | Self::Process(_) | Self::Node(_) => 1,
         }
     }

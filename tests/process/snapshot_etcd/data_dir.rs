@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use quorate_proto::etcdserverpb::LeaseGrantRequest;
+use quorate_testkit::wait::eventually;
 use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::quorate::Quorate;
 use quorate_tests::tools::program;
@@ -144,6 +145,32 @@ async fn replacing_the_member_directory_restores_the_snapshot() {
     for dir in replaced {
         quorate.run(&["debug", "verify", "--data-dir", text(&dir)]).unwrap();
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_deleted_keyspace_stays_in_the_trash_after_a_restore_and_raises_no_warning() {
+    let Some(quorate) = Quorate::find() else { return };
+    let Some(mut cluster) = Cluster::start(ClusterSpec::new(1)).await else { return };
+    let endpoint = format!("--endpoints={}", cluster.endpoint(0));
+    let run = |line: &str| {
+        let args = [endpoint.as_str(), "--command-timeout=90s"].into_iter().chain(line.split(' '));
+        quorate.run(&args.collect::<Vec<_>>()).unwrap()
+    };
+    run("keyspace create gone --replicas=1");
+    run("--keyspace=gone put k v");
+    run("keyspace delete gone --yes");
+    let trash = cluster.data_dir(0).join("trash");
+    eventually("the entry and its engine", async || fs::read_dir(&trash).is_ok_and(|files| files.count() == 2)).await;
+    let file = save(&quorate, &cluster);
+    cluster.terminate(0).await;
+
+    replace_member_dir(quorate.binary(), &file, &cluster);
+    cluster.restart(0);
+    cluster.wait_member_serving(0).await;
+    assert!(run("trash list").contains("gone"));
+    let health = program(quorate.binary()).args([&endpoint, "--command-timeout=90s", "check", "health"]).output();
+    let health = String::from_utf8(health.unwrap().stdout).unwrap();
+    assert!(!health.is_empty() && !health.contains("the trash has"), "{health}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

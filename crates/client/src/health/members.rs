@@ -3,7 +3,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use quorate_proto::quorate_v1::{CertificateExpiry, MemberReportResponse};
-use quorate_proto::state::RECEIVING_SNAPSHOT;
+use quorate_proto::state::{RECEIVING_SNAPSHOT, SHUTTING_DOWN};
 
 use super::evaluate::Evaluator;
 use super::recovery::is_split_brain;
@@ -51,6 +51,8 @@ impl Evaluator<'_> {
                     let problem = format!("reports: {}", member.errors.join(", "));
                     let remedy = if member.errors.iter().any(|error| error == RECEIVING_SNAPSHOT) {
                         "Wait until it has caught up. Restarting it or the leader begins the transfer again"
+                    } else if member.errors.iter().any(|error| error == SHUTTING_DOWN) {
+                        "Stop no other member until it is back or has been removed"
                     } else {
                         "Check its log and its connection to the leader"
                     };

@@ -68,6 +68,20 @@ impl Node {
         Ok(self.member_change(Change::Remove(id.get())).await?.1)
     }
 
+    /// Has a member fail its readiness checks, and waits for its drain delay. Only the server calls it, before
+    /// [`Node::member_remove`]. The member becomes ready again if no removal follows.
+    ///
+    /// # Errors
+    /// The caller may not change the membership.
+    #[doc(hidden)]
+    pub fn drain_before_removal(&self, id: MemberId) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            self.default.reject_on_learner()?;
+            self.confirm_cluster_admin(Confirmation::Required).await?;
+            self.fleet().drain_before_removal(id).await
+        })
+    }
+
     /// Changes a member's peer URLs.
     ///
     /// # Errors

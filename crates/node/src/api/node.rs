@@ -121,6 +121,24 @@ impl Node {
             && self.running().autopilot.as_ref().is_some_and(|agent| !agent.is_retiring())
     }
 
+    /// Sets how long this member's removal waits for load balancers to leave it. Only the server calls it.
+    #[doc(hidden)]
+    pub fn set_drain_delay(&self, delay: Duration) {
+        self.running().group.peers().stop_notice.set_drain_delay(delay);
+    }
+
+    /// Keeps every check of a quorum from counting on this member from now on. Only the server calls it.
+    #[doc(hidden)]
+    pub fn announce_shutdown(&self) {
+        self.running().group.peers().stop_notice.announce_shutdown();
+    }
+
+    /// Whether this member is about to shut down or to be removed. Only the server calls it.
+    #[doc(hidden)]
+    pub fn is_stopping(&self) -> bool {
+        self.running().group.peers().stop_notice.is_stopping()
+    }
+
     /// Transfers every leadership that this member has to the most up-to-date voter. Gives up after two seconds.
     pub async fn step_down(&self) {
         self.running().fleet.replicas.step_down(self.config()).await;

@@ -32,5 +32,5 @@ pub(crate) async fn may_vote(group: &Group, config: &Config, id: MemberId) -> bo
         return false;
     }
     let Some(status) = group.status_of(id).await else { return false };
-    status.committed_index.saturating_sub(status.applied_index) <= BACKLOG_ENTRIES
+    !membership::is_stopping(&status) && status.committed_index.saturating_sub(status.applied_index) <= BACKLOG_ENTRIES
 }

@@ -11,7 +11,7 @@ use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
 use quorate_core::{AlarmKind, LogIndex, MemberId, Revision, Term};
 use quorate_proto::peer as pb;
-use quorate_proto::state::RECEIVING_SNAPSHOT;
+use quorate_proto::state::{RECEIVING_SNAPSHOT, SHUTTING_DOWN};
 use std::sync::OnceLock;
 use std::time::Duration;
 
@@ -76,6 +76,9 @@ pub(crate) fn local(group: &Group, config: &Config) -> pb::MemberStatus {
     errors.extend(group.raft.lineage.split_brain().or_else(|| group.hold_message()));
     if group.is_receiving_snapshot() && !role.is_learner {
         errors.push(RECEIVING_SNAPSHOT.to_owned());
+    }
+    if group.peers().stop_notice.is_stopping() {
+        errors.push(SHUTTING_DOWN.to_owned());
     }
     let has_leader = group.has_leader();
     if !has_leader {

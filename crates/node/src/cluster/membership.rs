@@ -12,12 +12,14 @@ use crate::common::settings::Settings;
 use crate::env::in_real_time;
 use crate::keyspace::Group;
 use crate::raft::{MemberNode, ProposeError, RaftMember, stamp_body};
+use futures::future::join_all;
 use pb::member_change::Change;
 use quorate_core::{Command, MemberAttributes, MemberId};
 use quorate_endpoint::Backoff;
 use quorate_proto::fleet_v1::{Replica, Stamp};
 use quorate_proto::peer as pb;
 use quorate_proto::quorum::{Loss, Vote, Votes};
+use quorate_proto::state::SHUTTING_DOWN;
 use quorate_storage::Store;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,6 +35,9 @@ const ACTIVE_ELECTIONS: u32 = 2;
 
 /// How long a promotion waits for an active learner to catch up.
 const LEARNER_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long a check of the quorum waits for an active member to say whether it is about to stop.
+const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How long the caller waits for a change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(7);
@@ -164,7 +169,7 @@ async fn add(group: &Group, config: &Config, mut add: pb::MemberAdd) -> Result<O
         if !may_add_voter(&current) {
             return Err(Error::NotEnoughStartedMembers);
         }
-        if !has_active_quorum_after_add(&current, active(group, config)) {
+        if !has_active_quorum_after_add(&current, dependable(group, config).await) {
             return Err(Error::UnhealthyCluster);
         }
     }
@@ -222,17 +227,21 @@ pub(crate) async fn move_leader(group: &Group, target: MemberId, timeout: Durati
 async fn remove(group: &Group, config: &Config, id: MemberId) -> Result<Option<u64>, Error> {
     let member = find(group, id)?;
     let me = group.state.member;
+    let is_dependable = dependable(group, config).await;
+    let is_active = active(group, config);
+    // The member itself may be stopping because of this removal.
+    let is_up = |other| if other == id { is_active(other) } else { is_dependable(other) };
     if config.strict_reconfig_check && member.voter {
         let current = members(group)?;
         if !may_remove_voter(&current, id) {
             return Err(Error::NotEnoughStartedMembers);
         }
-        if !leaves_active_quorum(&current, id, active(group, config)) {
+        if !leaves_active_quorum(&current, id, is_up) {
             return Err(Error::UnhealthyCluster);
         }
     }
     if config.strict_reconfig_check
-        && let Some(keyspace) = dependent_keyspace(group, config, id)?
+        && let Some(keyspace) = dependent_keyspace(group, id, is_up)?
     {
         tracing::warn!(
             keyspace,
@@ -267,10 +276,9 @@ async fn record_retirement(group: &Group, member: RaftMember) {
 }
 
 /// A named keyspace that would have no quorum without this member. Leader only.
-pub(crate) fn dependent_keyspace(group: &Group, config: &Config, id: MemberId) -> Result<Option<String>, Error> {
-    let is_active = active(group, config);
+fn dependent_keyspace(group: &Group, id: MemberId, is_up: impl Fn(MemberId) -> bool) -> Result<Option<String>, Error> {
     let working = group.working_replicas.lock().clone();
-    let is_available = |replica: &Replica| is_active(MemberId::new(replica.member_id)) && working.contains(&replica.id);
+    let is_available = |replica: &Replica| is_up(MemberId::new(replica.member_id)) && working.contains(&replica.id);
     Ok(Catalog::decode(group.state.store.catalog())?.depending_on(id.get(), is_available).map(str::to_owned))
 }
 
@@ -352,6 +360,25 @@ pub(crate) fn active(group: &Group, config: &Config) -> impl Fn(MemberId) -> boo
     let since_response = group.raft.since_response();
     let recent = config.election_timeout * ACTIVE_ELECTIONS;
     move |id| id == me || since_response.get(&id).is_some_and(|since| *since <= recent)
+}
+
+/// Returns a predicate for whether a member is [`active`] and not about to stop. A check that a quorum survives a change
+/// counts only on those.
+pub(crate) async fn dependable(group: &Group, config: &Config) -> impl Fn(MemberId) -> bool + use<> {
+    let is_active = active(group, config);
+    let queries = group.raft.members_in_log().into_iter().filter(|id| is_active(*id)).map(|id| async move {
+        if id == group.state.member {
+            return group.peers().stop_notice.is_stopping().then_some(id);
+        }
+        let status = tokio::time::timeout(STATUS_TIMEOUT, group.status_of(id)).await.ok()??;
+        is_stopping(&status).then_some(id)
+    });
+    let stopping: BTreeSet<MemberId> = join_all(queries).await.into_iter().flatten().collect();
+    move |id| is_active(id) && !stopping.contains(&id)
+}
+
+pub(crate) fn is_stopping(status: &pb::MemberStatus) -> bool {
+    status.errors.iter().any(|error| error == SHUTTING_DOWN)
 }
 
 /// etcd's strict check: would the started voters still be a quorum after adding a voter that has not started?

@@ -19,6 +19,7 @@ pub(crate) mod revision_clock;
 pub(crate) mod settings;
 pub mod stages;
 pub(crate) mod start_stage;
+pub(crate) mod stop_notice;
 pub(crate) mod stop_signal;
 pub(crate) mod supervisor;
 pub mod urls;

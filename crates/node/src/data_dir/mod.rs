@@ -6,5 +6,6 @@ pub(crate) mod generation;
 pub(crate) mod identity;
 pub(crate) mod lock;
 pub(crate) mod replicas;
+pub(crate) mod retired;
 pub(crate) mod storage;
 pub(crate) mod text_file;

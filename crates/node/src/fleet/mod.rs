@@ -23,6 +23,7 @@ mod pulses;
 pub(crate) mod recovered;
 mod rejoin;
 mod relay;
+mod removal_notice;
 pub(crate) mod replicas;
 mod restore;
 pub(crate) mod retire;

@@ -31,6 +31,9 @@ impl Fleet {
                     ..Default::default()
                 });
             }
+            Kind::AnnounceRemoval(_) => {
+                return Ok(pb::Response { report: Some(self.note_removal()?), ..Default::default() });
+            }
             Kind::RelayReport(request) => {
                 let report = self.surveyor.fetch_report(request.member_id, request.keyspace_id).await;
                 return Ok(pb::Response { report, ..Default::default() });

@@ -4,17 +4,19 @@
 //! keyspace says nothing about the other keyspaces, so it first waits until the cluster has
 //! [released](crate::cluster::catalog::Catalog::has_released) each of its replicas. They keep running meanwhile.
 
-use crate::cluster::autopilot::{Rpc, has_retirement_notice};
-use crate::cluster::expulsion::Expulsion;
+use crate::cluster::autopilot::Rpc;
+use crate::cluster::expulsion::{Expulsion, wiped_message};
 use crate::common::config::Config;
-use crate::common::error::Error;
+use crate::common::error::{Error, FatalError};
 use crate::common::settings::Settings;
 use crate::common::stop_signal::stop;
 use crate::data_dir::identity::{missing_identity, stored_identity};
+use crate::data_dir::retired;
 use crate::env::{Env, blocking};
 use crate::integrity::rebuild;
 use crate::recovery::departure::Departure;
 use crate::replica::stored_replica_ids;
+use quorate_core::MemberId;
 use quorate_endpoint::Backoff;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
@@ -24,6 +26,7 @@ use tokio::sync::watch;
 const LOG_EVERY: u32 = 30;
 
 pub(super) async fn stop_when_removed(
+    me: MemberId,
     expulsion: Expulsion,
     departure: Weak<Departure>,
     config: Arc<Settings>,
@@ -42,11 +45,13 @@ pub(super) async fn stop_when_removed(
         expulsion.dismiss();
         backoff.wait().await;
     };
-    let mut released = wait_for_release(&config, env.as_ref(), rpc.as_deref()).await;
+    // The cluster still lists such a member, so without autopilot this is a failure and not a removal.
+    let is_wiped = rpc.is_none() && reason == wiped_message(me);
+    let mut released = if is_wiped { Ok(()) } else { accept_removal(&config, env.as_ref(), rpc.as_deref()).await };
     if let Some(departure) = departure.upgrade().filter(|_| released.is_ok() && rpc.is_some()) {
         released = departure.secure_replicas().await;
     }
-    let rejoins = rpc.is_some() && !blocking(|| has_retirement_notice(&config, env.as_ref()));
+    let rejoins = rpc.is_some() && !blocking(|| retired::is_recorded(&config.data_dir, env.as_ref()));
     if let Some(departure) = departure.upgrade().filter(|_| !rejoins)
         && departure.hand_over_trash().await != Ok(true)
     {
@@ -56,12 +61,23 @@ pub(super) async fn stop_when_removed(
             trash.display()
         );
     }
-    stop(&stopped, released.err().unwrap_or(Error::Removed(reason)));
+    let end = if is_wiped { FatalError::Invalid(reason).into() } else { Error::Removed(reason) };
+    stop(&stopped, released.err().unwrap_or(end));
 }
 
-/// Returns at once for a member that does not rejoin, because that only exits and leaves its files as they are.
-pub(super) async fn wait_for_release(config: &Config, env: &dyn Env, autopilot: Option<&Rpc>) -> Result<(), Error> {
-    let Some(rpc) = autopilot else { return Ok(()) };
+/// Returns when the removed member may stop. Without autopilot it only records the removal, because it does not rejoin
+/// by itself and leaves its files as they are.
+pub(super) async fn accept_removal(config: &Config, env: &dyn Env, autopilot: Option<&Rpc>) -> Result<(), Error> {
+    if let Some(rpc) = autopilot {
+        return wait_for_release(config, env, rpc).await;
+    }
+    if let Err(error) = blocking(|| retired::record(&config.data_dir, env)) {
+        tracing::warn!(%error, "cannot record this member's removal; empty its data directory before you add it again");
+    }
+    Ok(())
+}
+
+async fn wait_for_release(config: &Config, env: &dyn Env, rpc: &Rpc) -> Result<(), Error> {
     let identity = blocking(|| stored_identity(&config.data_dir, env))?;
     let identity = identity.ok_or_else(|| missing_identity(&config.data_dir))?;
     let others = blocking(|| rebuild::others(config, env, &identity));
@@ -69,7 +85,7 @@ pub(super) async fn wait_for_release(config: &Config, env: &dyn Env, autopilot: 
     let mut backoff = Backoff::BACKGROUND;
     for attempt in (0..LOG_EVERY).cycle() {
         let needed = &blocking(|| stored_replica_ids(config, env))? - &released;
-        if needed.is_empty() || blocking(|| has_retirement_notice(config, env)) {
+        if needed.is_empty() || blocking(|| retired::is_recorded(&config.data_dir, env)) {
             break;
         }
         released.extend(rpc.released_replicas(&identity, &others, &needed).await);

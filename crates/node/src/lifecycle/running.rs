@@ -96,6 +96,7 @@ impl Running {
     }
 
     async fn stop_everything(&self) {
+        self.group.peers().stop_notice.announce_shutdown();
         let mut stopped = self.stopped.subscribe();
         tokio::select! {
             biased;

@@ -2,7 +2,7 @@
 
 use super::directory::{Directory, LockedWal};
 use super::open::{check_data, recover};
-use super::removal::wait_for_release;
+use super::removal::accept_removal;
 use super::running::{Running, ShutdownGuard};
 use super::tasks::start_maintenance;
 use super::wal::close_wal;
@@ -80,7 +80,7 @@ async fn start_with_rebuild(config: Arc<Settings>, env: Arc<dyn Env>, caller: Ca
             Err(Error::Rebuild(why)) => tracing::error!(why, "restarting to rebuild"),
             // The member was removed while it was rebuilding.
             Err(removed @ Error::Removed(_)) => {
-                caller.waits_for(wait_for_release(&config, env.as_ref(), Rpc::new(&config, &env).as_deref())).await?;
+                caller.waits_for(accept_removal(&config, env.as_ref(), Rpc::new(&config, &env).as_deref())).await?;
                 return Err(removed);
             }
             outcome => return outcome,

@@ -7,6 +7,7 @@ use crate::common::config::Config;
 use crate::common::error::{Context, Error};
 use crate::data_dir::generation::Generation;
 use crate::data_dir::identity::DataIdentity;
+use crate::data_dir::retired;
 use crate::data_dir::text_file::{read_text, remove_file};
 use crate::env::Env;
 use crate::integrity::rebuild::{self, RebuildMarker};
@@ -147,6 +148,8 @@ impl Markers {
                     // There are no peers left to rebuild from.
                     RebuildMarker::remove(dir, env)?;
                 }
+                // A removed member that forces a new cluster is a member again.
+                retired::withdraw(dir, env)?;
                 disk.create(&path)
                     .and_then(|file| file.sync_data())
                     .and_then(|()| disk.sync_dir(dir))

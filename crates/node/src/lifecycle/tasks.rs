@@ -50,7 +50,15 @@ impl Running {
         let departure = Arc::downgrade(&self.recovery.departure);
         self.spawn(
             "removal",
-            stop_when_removed(expulsion, departure, config.clone(), env.clone(), rpc, stopped.clone()),
+            stop_when_removed(
+                identity.member_id,
+                expulsion,
+                departure,
+                config.clone(),
+                env.clone(),
+                rpc,
+                stopped.clone(),
+            ),
         );
         self.spawn("failure watch", watch_failure(weak(), config.clone(), env.clone(), stopped.clone()));
         self.spawn("rollback watch", rollback::watch(witness, config.clone(), env.clone(), stopped.clone()));

@@ -32,6 +32,7 @@ pub(crate) use witness::Witness;
 use crate::common::ids::Recipient;
 #[cfg(feature = "metrics")]
 use crate::common::metrics::Scrape;
+use crate::common::stop_notice::StopNotice;
 use crate::data_dir::identity::DataIdentity;
 use crate::env::{ByteStream, Env};
 use futures::future::select_ok;
@@ -159,6 +160,8 @@ pub(crate) struct Peers {
     pub(crate) late_heartbeats: AtomicU64,
     /// Signaled at any sign that a peer is on another timeline.
     pub(crate) timeline_alert: Arc<Notify>,
+    /// Every replica of this member reports it to its peers.
+    pub(crate) stop_notice: StopNotice,
 }
 
 /// Where a member may be. The handshake tells whether it is there.
@@ -208,6 +211,7 @@ impl Peers {
             traffic,
             late_heartbeats,
             timeline_alert: Arc::default(),
+            stop_notice: StopNotice::default(),
         })
     }
 

@@ -112,7 +112,10 @@ impl Reconciler {
             return Ok(true);
         }
         let outcome = replica_steps::run(fleet, &catalog, &survey, may_rebalance).await?;
-        self.rest = (outcome == Outcome::Settled && may_rebalance && observer.are_all_stable()).then_some(rest);
+        // The next member may be in its drain delay, whose end changes nothing that would end the rest.
+        let is_scaling_down = catalog.leaving().iter().any(|id| membership::find(cluster, MemberId::new(*id)).is_ok());
+        self.rest = (outcome == Outcome::Settled && may_rebalance && observer.are_all_stable() && !is_scaling_down)
+            .then_some(rest);
         Ok(outcome == Outcome::Busy)
     }
 }
@@ -150,6 +153,9 @@ async fn change_members(
         }
         Some(Step::Retire(member)) => {
             drop(changing);
+            if fleet.announce_removal(member).await {
+                return Ok(false);
+            }
             voter_steps::retire(fleet, autopilot, member).await.map(|()| true)
         }
     }

@@ -75,7 +75,9 @@ impl<'a> Led<'a> {
     }
 
     fn is_caught_up(&self, replica: &Replica) -> bool {
-        self.survey.condition(replica) == Condition::Running && self.member(replica).is_some_and(|it| it.is_caught_up)
+        self.survey.condition(replica) == Condition::Running
+            && !self.survey.is_stopping(replica)
+            && self.member(replica).is_some_and(|it| it.is_caught_up)
     }
 
     fn is_ready_to_vote(&self, replica: &Replica) -> bool {

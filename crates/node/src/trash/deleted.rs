@@ -1,6 +1,7 @@
 //! The copies of deleted keyspaces. They stay while the catalog has their tombstones and the disk has room.
 //!
-//! A copy whose deletion the catalog does not know, because a recovery has lost that, is treated like any other entry.
+//! A copy whose deletion the catalog does not know, because a recovery or a restore has lost that, stays until an
+//! operator purges it.
 
 use super::{Trash, measure};
 use crate::cluster::catalog::Catalog;
@@ -84,9 +85,15 @@ impl Trash {
         self.entries.lock().values().any(|entry| entry.deleted_replica.is_some())
     }
 
-    /// The number of entries that stay until an operator purges them.
+    /// The number of entries that may have writes which a keyspace lacks. A copy of a deleted keyspace is one only if a
+    /// recovery has undone the deletion. If the catalog is another cluster's, as after a restore, nothing was lost.
     pub fn count_recovered(&self, catalog: &Catalog) -> usize {
-        self.entries.lock().values().filter(|entry| self.deleted_id(catalog, entry).is_none()).count()
+        let may_have_lost_writes = |entry: &&TrashEntry| {
+            let Some(origin) = entry.deleted_replica else { return true };
+            origin.cluster_id == self.identity.cluster_id.get()
+                && catalog.get(origin.keyspace_id).is_some_and(|record| record.name == entry.keyspace)
+        };
+        self.entries.lock().values().filter(may_have_lost_writes).count()
     }
 
     /// The disk space that [`Self::make_room`] can free.

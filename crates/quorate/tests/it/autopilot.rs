@@ -237,6 +237,72 @@ mod slow {
     }
 
     #[test]
+    fn no_check_of_a_quorum_counts_on_a_member_that_is_shutting_down() {
+        let cluster = Cluster::form(3, &["--drain-delay=10m", quorate_testkit::STABLE_LEADER]);
+        assert!(cluster.cli(1, &["check", "restart", "--wait=90s"]).status.success());
+        cluster.terminate(2);
+        eventually_blocking("draining", || cluster.http(2, "GET", "/readyz") == Some(503));
+
+        for (command, expected) in [
+            ("check restart n1", "would lose its quorum without n1; first bring back n2"),
+            ("member remove n1", "unhealthy cluster"),
+            ("member add n3 --peer-urls=http://127.0.0.1:1", "unhealthy cluster"),
+            ("member scale-down 2 --keep n0,n2", "only 1 of the 2 remaining voters are healthy"),
+            ("check health", "it is shutting down"),
+        ] {
+            let args: Vec<_> = command.split(' ').collect();
+            eventually_blocking(command, || {
+                let output = cluster.cli(0, &args);
+                assert!(!output.status.success(), "{command}: {output:?}");
+                let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+                if said.contains(expected) { Ok(()) } else { Err(said) }
+            });
+        }
+        assert_eq!(cluster.http(1, "GET", "/readyz"), Some(200), "a refused removal drains nothing");
+        assert!(cluster.cli(0, &["check", "restart", "n2", "n1", "--wait=90s"]).status.success());
+    }
+
+    #[test]
+    fn a_scale_down_lets_load_balancers_leave_a_member_before_it_removes_it() {
+        // Without named keyspaces the command removes the member, and with them the leader does.
+        for has_keyspace in [false, true] {
+            let mut cluster = Cluster::form(1, &[]);
+            cluster.start(1, &["--drain-delay=10m"]);
+            cluster.wait_members("n0 (n1)");
+            cluster.wait_ready(1);
+            if has_keyspace {
+                assert!(cluster.cli(0, &["keyspace", "create", "orders", "--replicas=1"]).status.success());
+            }
+            let endpoint = format!("--endpoints=127.0.0.1:{}", cluster.member(0).client.port());
+            let mut command = Command::new(QUORATE);
+            command.env_clear().args([&endpoint, "--command-timeout=90s", "member", "scale-down", "1", "--keep=n0"]);
+            let mut scale_down = command.spawn().unwrap();
+
+            eventually_blocking("draining", || {
+                let status = String::from_utf8(cluster.cli(0, &["check", "health"]).stdout).unwrap();
+                status.contains("it is shutting down")
+            });
+            assert_eq!(cluster.http(1, "GET", "/readyz?scope=member"), Some(503));
+            // A member that is down has no clients to wait for.
+            cluster.kill9(1);
+            assert!(scale_down.wait().unwrap().success());
+            cluster.wait_members("n0");
+        }
+    }
+
+    #[test]
+    fn a_removal_waits_for_the_drain_delay() {
+        let mut cluster = Cluster::form(1, &[]);
+        cluster.start(1, &["--drain-delay=2s"]);
+        cluster.wait_members("n0 (n1)");
+        cluster.wait_ready(1);
+        let started = std::time::Instant::now();
+        assert!(cluster.cli(0, &["member", "remove", "n1"]).status.success());
+        assert!(started.elapsed() >= std::time::Duration::from_secs(2));
+        assert_eq!(cluster.exit_code(1), Some(3), "{}", cluster.log(1));
+    }
+
+    #[test]
     fn check_restart_protects_quorums_and_encrypted_data() {
         let keys = tempfile::tempdir().unwrap();
         let [used, other] = ["used", "other"].map(|name| {

@@ -28,7 +28,6 @@ pub struct Call {
     pub requires_leader: bool,
     /// Whether the client reports an API version before etcd 3.6.
     pub is_old_client: bool,
-    pub deadline: Option<Instant>,
     pub encoding: Encoding,
     pub requester: Requester,
     /// Runs tasks on the client's connection. `None` if the body is complete, or the server makes the call internally.
@@ -55,6 +54,7 @@ impl Call {
         let credentials = password.unwrap_or_else(|| Credentials::of(&head.headers, connection.as_deref()));
         let mut ctx = RequestContext::new(Arc::clone(shared), credentials, selected, budget);
         ctx.remote = Remote::of(connection.as_ref());
+        ctx.deadline = timeout(&head.headers).and_then(|timeout| Instant::now().checked_add(timeout));
         if method.is_for_outages() || method.manages_keyspaces() {
             ctx.direct_caller = head.extensions.remove();
         }
@@ -66,7 +66,6 @@ impl Call {
             method,
             requires_leader: head.headers.get(REQUIRES_LEADER_HEADER).is_some_and(|value| value == "true"),
             is_old_client: api_minor.is_some_and(|minor| minor < 6),
-            deadline: timeout(&head.headers).and_then(|timeout| Instant::now().checked_add(timeout)),
             encoding: Encoding::of(&head.headers),
             requester: Requester { connection, user: None, keyspace },
             executor: head.extensions.get().cloned(),

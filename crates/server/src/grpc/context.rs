@@ -15,6 +15,7 @@ use quorate_node::{Error, LocalKeyspace, Node};
 use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::Instant;
 use tonic::Status;
 
 /// Maximum reauthentications per request. Each one takes a further change to users or roles while the request is in
@@ -44,6 +45,8 @@ pub struct RequestContext {
     pub direct_caller: Option<DirectCaller>,
     /// Whether the call is executed although the member is not ready.
     pub is_early: bool,
+    /// When the client stops waiting, if it has said so.
+    pub deadline: Option<Instant>,
 }
 
 impl RequestContext {
@@ -68,6 +71,7 @@ impl RequestContext {
             client_urls,
             direct_caller: None,
             is_early: false,
+            deadline: None,
         }
     }
 

@@ -42,7 +42,7 @@ impl Session {
             requests: call.reader(),
             end: StreamEnd {
                 leader_loss: call.requires_leader.then(|| LeaderLoss::new(&call.ctx)),
-                deadline: call.deadline,
+                deadline: call.ctx.deadline,
                 ..StreamEnd::new(&call.ctx, call.method.rule())
             },
             ctx: call.ctx,

@@ -15,7 +15,6 @@ use crate::transport::tls::Security;
 use quorate_node::Node;
 use quorate_proto::quorate_v1::BackupReport;
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
@@ -76,7 +75,6 @@ pub struct SharedState {
     /// `--peer-cert-allowed-cn`.
     pub member_common_names: Vec<String>,
     pub slow_requests: SlowRequests,
-    draining: AtomicBool,
 }
 
 impl SharedState {
@@ -123,22 +121,11 @@ impl SharedState {
                 quorate_tls::Allowed::Everybody | quorate_tls::Allowed::Hosts(_) => Vec::new(),
             },
             slow_requests: SlowRequests::default(),
-            draining: AtomicBool::new(false),
         }
     }
 
     /// The audit log, if it records calls of `method`.
     pub fn audit_log(&self, method: Method) -> Option<&AuditLog> {
         self.audit.as_ref().filter(|audit| audit.is_audited(method))
-    }
-
-    /// Makes the readiness checks fail from now on.
-    pub fn start_draining(&self) {
-        self.draining.store(true, Relaxed);
-    }
-
-    /// Whether the server is about to shut down.
-    pub fn is_draining(&self) -> bool {
-        self.draining.load(Relaxed)
     }
 }

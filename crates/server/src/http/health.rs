@@ -109,7 +109,13 @@ impl FromRequestParts<Arc<SharedState>> for Probe {
         let is_forwarded = connection.is_some_and(|connection| connection.scope == Scope::Tunnel);
         let is_bound = connection.is_some_and(|connection| matches!(connection.scope, Scope::Keyspace(_)));
         let is_early = head.extensions.get::<NotReady>().is_some();
-        Ok(Self { keyspace, is_bound, is_forwarded, is_early, is_draining: !is_forwarded && shared.is_draining() })
+        Ok(Self {
+            keyspace,
+            is_bound,
+            is_forwarded,
+            is_early,
+            is_draining: !is_forwarded && shared.system.is_stopping(),
+        })
     }
 }
 

@@ -74,6 +74,7 @@ pub(crate) fn run_with(mut config: ServerConfig, options: &ServerOptions) -> Res
                 if can_restart {
                     continue;
                 }
+                return Err(StartError::must_rejoin());
             }
             let server = started?;
             let ready = server.node().clone();
@@ -110,8 +111,12 @@ pub(crate) fn run_with(mut config: ServerConfig, options: &ServerOptions) -> Res
                 } else {
                     tracing::error!(%reason, "the node stopped unexpectedly");
                 }
-                let retired = matches!(reason, Error::Removed(_)) && options.node.autopilot.is_some() && !rejoins;
-                if retired { StartError::retired() } else { StartError::Node(reason) }
+                let has_autopilot = options.node.autopilot.is_some();
+                match reason {
+                    Error::Removed(_) if rejoins => StartError::must_rejoin(),
+                    Error::Removed(_) if has_autopilot => StartError::retired(),
+                    reason => StartError::Node(reason),
+                }
             });
         }
     })
@@ -170,7 +175,7 @@ impl Server {
     /// As [`Server::start`].
     pub async fn start_with(mut config: ServerConfig, options: &ServerOptions) -> Result<Self, StartError> {
         config.check_certificates_are_required()?;
-        data_dir::prepare(&mut config.node, options.node.encryption.as_ref()).await?;
+        data_dir::prepare(&mut config.node, &options.node).await?;
         data_dir::encrypt_set_aside(&config.node, &options.node).await?;
         config.discover().await?;
         config.check_first_start()?;
@@ -284,6 +289,7 @@ impl Server {
         if config.client_tls.client_cert_auth {
             node.note_client_cert_auth();
         }
+        node.set_drain_delay(options.drain_delay);
         let leader_watch = LeaderWatch::new(node.clone(), config.node.election_timeout);
         let shared = Arc::new(SharedState::new(
             node.clone(),
@@ -365,12 +371,13 @@ impl Server {
             return;
         }
         tracing::info!(?delay, "draining: readiness checks fail from now on");
-        self.shared.start_draining();
+        self.node.announce_shutdown();
         tokio::join!(self.node.step_down(), tokio::time::sleep(delay));
     }
 
     /// Stops accepting connections, gives in-flight requests up to the shutdown timeout to finish, then stops the node.
     pub async fn shutdown(self) {
+        self.node.announce_shutdown();
         self.stopping.cancel();
         self.acceptor.drain(self.shutdown_timeout).await;
         self.tasks.close();

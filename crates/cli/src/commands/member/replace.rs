@@ -13,7 +13,7 @@ use quorate_proto::etcdserverpb::{Member, MemberAddRequest, MemberListRequest};
 use quorate_proto::quorate_v1::ClusterHealthRequest;
 use quorate_proto::quorum::{Loss, Vote, Votes};
 
-use super::{print_start_environment, resolve_id, split_urls};
+use super::{find_member, print_start_environment, split_urls};
 use crate::context::Context;
 use crate::error::{CliError, Exit, describe};
 use crate::output::print_line;
@@ -67,12 +67,10 @@ fn plan(members: &[Member], responsive: &BTreeSet<u64>, failed: u64, urls: &[Str
     let Some(member) = members.iter().find(|member| member.id == failed) else {
         return match new {
             Some(new) => Ok(Plan { steps: vec![], name: None, is_learner: new.is_learner }),
-            None if members.iter().any(|member| !member.is_learner && !responsive.contains(&member.id)) => {
-                Err(format!(
-                    "member {failed:x} does not exist, and another voter is not responding: check the ID with `quorate \
+            None if members.iter().any(|member| !responsive.contains(&member.id)) => Err(format!(
+                "member {failed:x} does not exist, and another member is not responding: check the ID with `quorate \
                      member list`. If the member was already removed, finish with `quorate member add`"
-                ))
-            }
+            )),
             // An earlier run already removed it.
             None => Ok(Plan { steps: vec![Step::Add], name: None, is_learner: false }),
         };
@@ -108,7 +106,7 @@ fn plan(members: &[Member], responsive: &BTreeSet<u64>, failed: u64, urls: &[Str
 impl ReplaceArgs {
     /// Runs the command.
     pub async fn run(self, context: &Context) -> Result<(), CliError> {
-        let failed = resolve_id(self.id.as_deref(), context).await?;
+        let failed = resolve_failed(self.id.as_deref(), context).await?;
         let urls = split_urls(&self.peer_urls)?;
         let client = context.client().await?;
         let responsive = responsive_members(&client).await?;
@@ -142,6 +140,19 @@ impl ReplaceArgs {
         let new = members.iter().find(|member| member.peer_urls.iter().any(|url| urls.contains(url)));
         print_start_environment(&name, new.map_or(0, |member| member.id), &members, &self.peer_urls)
     }
+}
+
+/// The ID of a member, or one that an interrupted run may have removed.
+async fn resolve_failed(member: Option<&str>, context: &Context) -> Result<u64, CliError> {
+    let member = member.ok_or_else(|| CliError::usage("member ID is not provided"))?;
+    // IDs are hashes of 64 bits. A short word such as `db4` is a mistyped name, although it is valid hexadecimal.
+    let full_id = u64::from_str_radix(member, 16).ok().filter(|id| *id > u64::from(u32::MAX));
+    find_member(member, context).await?.or(full_id).ok_or_else(|| {
+        CliError::usage(format!(
+            "no member has the name or ID {member:?}; see `quorate member list`. If an interrupted run has removed it, \
+             give the ID that it printed"
+        ))
+    })
 }
 
 /// IDs of the members that respond to their peers.
@@ -204,6 +215,8 @@ mod tests {
         assert!(rejection(&three, &[1, 2], "http://2:1").contains("is the address of member 2 (b)"));
         let mistyped = [member(1, "a"), member(2, "b"), member(5, "e")];
         assert!(rejection(&mistyped, &[1, 2], "http://4:1").starts_with("member 3 does not exist"));
+        let with_learner = [member(1, "a"), Member { is_learner: true, ..member(5, "e") }];
+        assert!(rejection(&with_learner, &[1], "http://4:1").starts_with("member 3 does not exist"));
         // An earlier replacement that has not started does not raise the quorum size.
         let five = [three.to_vec(), vec![member(5, "e"), member(6, "f"), member(7, "")]].concat();
         assert_eq!(decide(&five, &[1, 2, 5], "http://8:1"), Ok(vec![Step::Remove, Step::Add]));

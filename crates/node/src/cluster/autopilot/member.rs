@@ -4,12 +4,10 @@ use super::MEMBERS_MAX;
 use super::rpc::{Address, Rpc, RpcError, rejected};
 use crate::cluster::catalog::{Catalog, has_keyspaces};
 use crate::cluster::membership;
-use crate::common::config::Config;
 use crate::common::error::Error;
 use crate::common::settings::Settings;
 use crate::data_dir::identity::DataIdentity;
-use crate::data_dir::text_file::write_text;
-use crate::env::Env;
+use crate::data_dir::retired;
 use crate::keyspace::Group;
 use crate::raft::MemberNode;
 use futures::future::join_all;
@@ -20,7 +18,6 @@ use pb::response::State;
 use quorate_core::MemberId;
 use quorate_proto::autopilot_v1 as pb;
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -30,9 +27,6 @@ const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How long a member's description is used after it was received.
 const DESCRIPTION_TTL: Duration = Duration::from_secs(10);
-
-/// Exists if an operator has removed this member, or is about to.
-const RETIRED_FILE: &str = "RETIRED";
 
 /// A removal that has not happened this long after its notice has failed.
 const RETIRE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -52,7 +46,7 @@ pub(crate) struct Agent {
 
 impl Agent {
     pub fn new(rpc: Arc<Rpc>, config: Arc<Settings>, group: &Arc<Group>, identity: DataIdentity) -> Arc<Self> {
-        let retiring = has_retirement_notice(&config, rpc.env.as_ref());
+        let retiring = retired::is_recorded(&config.data_dir, rpc.env.as_ref());
         Arc::new(Self {
             rpc,
             config,
@@ -203,15 +197,9 @@ impl Agent {
         proposed?.map(drop).ok_or_else(change_in_progress)
     }
 
-    fn retired_file(&self) -> PathBuf {
-        self.config.data_dir.join(RETIRED_FILE)
-    }
-
     fn mark_retiring(&self) -> Result<(), RpcError> {
         *self.retiring_since.lock() = Some(Instant::now());
-        let text = "An operator removed this member. Empty the data directory to let it join again.\n";
-        let disk = self.rpc.env.disk();
-        Ok(crate::env::blocking(|| write_text(disk.as_ref(), &self.config.data_dir, &self.retired_file(), text))?)
+        Ok(crate::env::blocking(|| retired::record(&self.config.data_dir, self.rpc.env.as_ref()))?)
     }
 
     /// Withdraws a retirement notice if the removal did not follow.
@@ -219,8 +207,8 @@ impl Agent {
         let mut since = self.retiring_since.lock();
         if since.is_some_and(|since| since.elapsed() >= RETIRE_TIMEOUT) && group.has_leader() {
             *since = None;
-            if let Err(error) = self.rpc.env.disk().remove(&self.retired_file()) {
-                tracing::warn!(%error, file = %self.retired_file().display(), "autopilot: cannot delete the file");
+            if let Err(error) = retired::withdraw(&self.config.data_dir, self.rpc.env.as_ref()) {
+                tracing::warn!(%error, "autopilot: cannot withdraw the notice of a removal");
             }
         }
     }
@@ -323,11 +311,6 @@ impl Agent {
             }
         }
     }
-}
-
-/// Whether an operator has removed the member in this data directory, or was about to.
-pub(crate) fn has_retirement_notice(config: &Config, env: &dyn Env) -> bool {
-    env.disk().open_read(&config.data_dir.join(RETIRED_FILE)).is_ok()
 }
 
 fn change_in_progress() -> RpcError {

@@ -14,7 +14,7 @@ use crate::common::options::URLS_MAX;
 pub(crate) use candidate::find_cluster;
 pub(crate) use candidate_file::remove as remove_candidate_file;
 pub(crate) use formation::least_crowded;
-pub(crate) use member::{Agent, has_retirement_notice};
+pub(crate) use member::Agent;
 pub(crate) use rpc::{Rpc, rejection};
 
 /// The most members, learners included, that autopilot admits.

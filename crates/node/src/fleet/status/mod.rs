@@ -209,6 +209,7 @@ pub(crate) fn describe_replica(replica: &Replica, is_leader: bool, survey: &Surv
     status.zone = survey.zone(replica.member_id).to_owned();
     status.client_urls = member.map(|it| it.member.client_urls.clone()).unwrap_or_default();
     status.role = health::role(replica, is_leader, survey).to_string();
+    status.is_stopping = survey.is_stopping(replica);
     status.is_leaving = replica.state() != ReplicaState::Staying;
     status.revision = report.map_or(0, |report| report.revision);
     status

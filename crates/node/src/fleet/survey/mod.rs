@@ -26,6 +26,7 @@ pub(crate) struct Surveyed {
     pub replicas: Option<BTreeMap<u32, ReplicaReport>>,
     pub has_slow_disk: bool,
     pub has_client_cert_auth: bool,
+    pub is_stopping: bool,
     pub support: PeerSupport,
     /// `None` if it is not known.
     pub spare_disk_bytes: Option<u64>,
@@ -57,6 +58,7 @@ impl Surveyed {
             replicas: has_responded.then(|| report.replicas.into_iter().map(|replica| (replica.id, replica)).collect()),
             has_slow_disk: report.has_slow_disk,
             has_client_cert_auth: report.has_client_cert_auth,
+            is_stopping: report.is_stopping,
             spare_disk_bytes: report.spare_disk_bytes,
             trash_entries: report.trash_entries,
             strangers: report.strangers,
@@ -115,6 +117,7 @@ impl Survey {
             |it: &ReplicaReport| it.is_serving && it.failure.is_empty() && it.alarms.is_empty() && it.stall.is_empty();
         self.report(replica).is_some_and(is_fit)
             && !self.has_backlog(replica)
+            && !self.is_stopping(replica)
             && !self.members[&replica.member_id].has_slow_disk
     }
 
@@ -129,6 +132,11 @@ impl Survey {
         let with_data = record.replicas.iter().filter(|replica| !replica.is_joining);
         let switches = with_data.filter_map(|replica| self.report(replica)?.auth).filter(|auth| auth.applied_index > 0);
         switches.max_by_key(|auth| auth.applied_index).map(|auth| auth.is_enabled)
+    }
+
+    /// Whether its member still runs, but is about to stop.
+    pub fn is_stopping(&self, replica: &Replica) -> bool {
+        self.members.get(&replica.member_id).is_some_and(|member| member.is_stopping)
     }
 
     pub fn has_backlog(&self, replica: &Replica) -> bool {

@@ -53,6 +53,7 @@ impl ReplicaReporter {
             last_log: self.shelved_log_end(&catalog, id),
             ..ReplicaReport::default()
         }));
+        let stop_notice = &self.replicas.cluster().peers().stop_notice;
         Ok(MemberReport {
             zone: self.storage.config.options.zone.clone().unwrap_or_default(),
             replicas,
@@ -60,6 +61,8 @@ impl ReplicaReporter {
             has_client_cert_auth: self.has_client_cert_auth.load(Ordering::Relaxed),
             spare_disk_bytes: self.spare_disk_bytes().map(|bytes| bytes + self.storage.trash.deleted_bytes(&catalog)),
             trash_entries: self.storage.trash.count_recovered(&catalog) as u32,
+            is_stopping: stop_notice.is_stopping(),
+            needs_drain_delay: stop_notice.needs_drain_delay(),
             strangers: self.strangers.lock().clone(),
             ..PeerSupport::own_report()
         })

@@ -40,8 +40,8 @@ impl RebuildPermit {
             return Err("the leader is quarantined".into());
         }
         let others = membership::data_members(group).map_err(|error| error.to_string())?;
-        let is_active = membership::active(group, config);
-        if let Some(absent) = others.iter().map(|other| other.id).find(|id| *id != member && !is_active(*id)) {
+        let is_dependable = membership::dependable(group, config).await;
+        if let Some(absent) = others.iter().map(|other| other.id).find(|id| *id != member && !is_dependable(*id)) {
             return Err(format!("member {absent:x} is inactive; a rebuild would take a second member offline"));
         }
         self.grant(member, group.role().term, Instant::now())

@@ -6,6 +6,11 @@ use crate::grpc::convert;
 use crate::request::status::status;
 use quorate_core::MemberId;
 use quorate_proto::etcdserverpb as pb;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The part of a call's deadline that is kept for the removal itself, or half if that is less.
+const REMOVAL_RESERVE: Duration = Duration::from_secs(3);
 
 pub async fn member_list(ctx: &RequestContext, request: pb::MemberListRequest) -> Rpc<pb::MemberListResponse> {
     let reply = ctx.members(request.linearizable).await.map_err(status)?;
@@ -26,7 +31,14 @@ pub async fn member_add(ctx: &RequestContext, request: pb::MemberAddRequest) -> 
 }
 
 pub async fn member_remove(ctx: &RequestContext, request: pb::MemberRemoveRequest) -> Rpc<pb::MemberRemoveResponse> {
-    let reply = ctx.node.member_remove(MemberId::new(request.id)).await.map_err(status)?;
+    let id = MemberId::new(request.id);
+    // A short deadline cuts the member's drain delay short, so that the call does not fail because of it.
+    let remaining = ctx.deadline.map_or(Duration::MAX, |deadline| deadline.saturating_duration_since(Instant::now()));
+    let limit = remaining - REMOVAL_RESERVE.min(remaining / 2);
+    if let Ok(drained) = tokio::time::timeout(limit, ctx.node.drain_before_removal(id)).await {
+        drained.map_err(status)?;
+    }
+    let reply = ctx.node.member_remove(id).await.map_err(status)?;
     Ok(pb::MemberRemoveResponse {
         header: Some(convert::cluster_header(reply.header)),
         members: convert::members(reply.body),

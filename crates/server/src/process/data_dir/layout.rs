@@ -12,6 +12,7 @@ pub(super) const IDENTITY: &str = "IDENTITY";
 pub(super) const WAL: &str = "wal";
 /// Quorate's WAL directory inside a `--wal-dir` that already holds etcd's segments.
 pub(super) const NESTED_WAL: &str = "quorate-wal";
+const RETIRED: &str = "RETIRED";
 const MARKER_PREFIX: &str = "QUORATE-";
 const MARKER_REQUIRED: &str = "MEMBER-DIR";
 /// Covers both bbolt meta pages at the largest page size. Every transaction rewrites one of them.
@@ -54,6 +55,11 @@ impl Layout<'_> {
         self.0.join(IDENTITY)
     }
 
+    /// Whether the member has recorded its removal from the cluster.
+    pub fn is_retired(self) -> bool {
+        self.0.join(RETIRED).exists()
+    }
+
     pub fn has_engine(self) -> bool {
         EngineKind::ALL.into_iter().filter_map(|engine| engine.path(self.0)).any(|path| path.exists())
     }
@@ -65,7 +71,7 @@ impl Layout<'_> {
             "GENERATION",
             "PEERS",
             "REBUILD",
-            "RETIRED",
+            RETIRED,
             "RIVALS",
             "rebuild",
             SUSPECT_FILE,

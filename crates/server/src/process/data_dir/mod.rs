@@ -22,7 +22,7 @@ use crate::error::StartError;
 use etcd::RestoredCluster;
 use layout::{DirId, Layout};
 use quorate_node::env::OsEnv;
-use quorate_node::{Config, Error, Keyring};
+use quorate_node::{Config, Error, InitialClusterState, Keyring, NodeOptions};
 use std::path::{Path, PathBuf};
 
 /// Whether `dir` has an engine but no identity, which a restore writes last.
@@ -35,13 +35,20 @@ enum Step {
     Import(RestoredCluster),
     /// Move staged files to the top level.
     Install(PathBuf),
+    /// Move the data of a removed member aside, because its `member/` was deleted.
+    Reset,
 }
 
 /// Imports or installs a restored `member/` directory, if there is one. A rejected directory is left unchanged,
-/// and so is one that `keyring` does not open.
-pub(crate) async fn prepare(config: &mut Config, keyring: Option<&Keyring>) -> Result<(), StartError> {
+/// and so is one that the configured keys do not open.
+pub(crate) async fn prepare(config: &mut Config, options: &NodeOptions) -> Result<(), StartError> {
+    let keyring = options.encryption.as_ref();
     reset::finish(config).await?;
     run_steps(config, keyring).await?;
+    // The member has seen a cluster, so autopilot must never form a new one.
+    if options.autopilot.is_some() && reset::has_happened(&config.data_dir) {
+        config.initial_cluster_state = InitialClusterState::Existing;
+    }
     // The node reports an unusable directory or a corrupt identity.
     if DirId::of(&config.data_dir).is_ok() {
         quorate_node::check_key(&config.data_dir, keyring, &OsEnv::new())?;
@@ -66,6 +73,7 @@ async fn run_steps(config: &Config, keyring: Option<&Keyring>) -> Result<(), Err
         match step {
             Step::Import(cluster) => import::run(config, keyring, cluster).await?,
             Step::Install(staged) => staging::install_with_key(Layout(&config.data_dir), &staged, keyring)?,
+            Step::Reset => reset::run(config)?,
         }
     }
     Ok(())
@@ -124,6 +132,9 @@ fn next_step(config: &Config) -> Result<Option<Step>, Error> {
         return Err(layout.error(FOREIGN_MEMBER_DIR));
     }
     if current.is_some() && layout.marker_required().exists() {
+        if layout.is_retired() {
+            return Ok(Some(Step::Reset));
+        }
         return Err(layout.error(&format!(
             "member/ was removed or emptied, but Quorate keeps its data outside member/ and that data is still here; \
              empty the whole data directory to start without it, or remove {} to keep it",

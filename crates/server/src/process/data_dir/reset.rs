@@ -1,4 +1,5 @@
-//! Moves a removed member's data aside, so that autopilot can rejoin under a new identity.
+//! Moves a removed member's data aside, so that it can rejoin under a new identity. Autopilot asks for that, and so
+//! does a script for etcd that deletes `member/`.
 //!
 //! Creating `removed.tmp/` commits to the reset, and a start that finds it finishes the job. Only the data of the
 //! latest removal is kept, in `removed/`.
@@ -23,33 +24,42 @@ pub(crate) fn schedule(config: &Config) -> Result<(), Error> {
     files::create_dir(&config.data_dir.join(PENDING))
 }
 
-/// Executes a scheduled reset. Afterwards the member only joins an existing cluster, and never forms a new one.
-pub(super) async fn finish(config: &mut Config) -> Result<(), Error> {
+/// Executes a scheduled reset.
+pub(super) async fn finish(config: &Config) -> Result<(), Error> {
+    if config.data_dir.join(PENDING).exists() {
+        let _lock = lock(config).await?;
+        run(config)?;
+    }
+    Ok(())
+}
+
+/// Resets the data directory, whose lock the caller holds.
+pub(super) fn run(config: &Config) -> Result<(), Error> {
     let layout = Layout(&config.data_dir);
     let pending = layout.0.join(PENDING);
     let removed = layout.0.join(REMOVED);
-    if pending.exists() {
-        let _lock = lock(config).await?;
-        files::remove(&removed)?;
-        if let Some(wal_dir) = config.wal_dir.clone().map(effective_wal_dir).filter(|dir| *dir != layout.0.join(WAL)) {
-            // It may be on another file system, so it gets its own subdirectory.
-            move_segments(&wal_dir)?;
-        }
-        for name in layout.data_entries()?.iter().map(String::as_str).chain(["member", IDENTITY]) {
-            if layout.0.join(name).exists() {
-                files::move_entry(name, layout.0, &pending)?;
-            }
-        }
-        files::rename(&pending, &removed)?;
-        tracing::warn!(
-            dir = %removed.display(),
-            "this member was removed and rejoins under a new identity; delete its old data when no longer needed"
-        );
+    schedule(config)?;
+    files::remove(&removed)?;
+    if let Some(wal_dir) = config.wal_dir.clone().map(effective_wal_dir).filter(|dir| *dir != layout.0.join(WAL)) {
+        // It may be on another file system, so it gets its own subdirectory.
+        move_segments(&wal_dir)?;
     }
-    if removed.join(IDENTITY).exists() {
-        config.initial_cluster_state = quorate_node::InitialClusterState::Existing;
+    for name in layout.data_entries()?.iter().map(String::as_str).chain(["member", IDENTITY]) {
+        if layout.0.join(name).exists() {
+            files::move_entry(name, layout.0, &pending)?;
+        }
     }
+    files::rename(&pending, &removed)?;
+    tracing::warn!(
+        dir = %removed.display(),
+        "this member was removed and rejoins under a new identity; delete its old data when no longer needed"
+    );
     Ok(())
+}
+
+/// Whether the directory has the data of an earlier identity.
+pub(super) fn has_happened(data_dir: &Path) -> bool {
+    data_dir.join(REMOVED).join(IDENTITY).exists()
 }
 
 pub(super) async fn lock(config: &Config) -> Result<impl Sized + use<>, Error> {

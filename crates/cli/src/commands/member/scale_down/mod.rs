@@ -186,7 +186,8 @@ impl Remover {
         if members.iter().any(|member| member.id == id) {
             members.retain(|member| !self.planned.contains(&member.id));
             check_quorum(&members).map_err(|rejection| AttemptError::Transient(rejection.to_string()))?;
-            if let Err(error) = self.client.member_remove(id).await {
+            // The call lasts for the member's --drain-delay.
+            if let Err(error) = self.client.with_timeout(REMOVAL_TIMEOUT).member_remove(id).await {
                 return Err(match AttemptError::from(error.clone()) {
                     AttemptError::Transient(_) => {
                         AttemptError::Transient(super::explain_removal_error(&self.client, id, &error).await)
