@@ -36,6 +36,11 @@ impl Evaluator<'_> {
                 // A member cannot be replaced without a quorum, and one with an old disk waits for that to return.
                 let remedy = if self.observation.quorum_error.is_some() {
                     "Start it or repair its network. If it is running, its log says what it waits for"
+                } else if member.is_learner {
+                    // A recovery makes the lost voters learners, and `member replace` would add learners for them.
+                    "Start it or repair its network. If its data is lost, run `quorate member remove`, and then `quorate \
+                     member add` for its successor, with --learner only if that is not to vote; with autopilot (--join), \
+                     start it with an empty data directory instead"
                 } else {
                     "Start it or repair its network. If its data is lost, run `quorate member replace`; with autopilot \
                      (--join), start it with an empty data directory instead"

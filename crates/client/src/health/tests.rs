@@ -224,6 +224,15 @@ fn measurements_are_those_of_the_worst_member_that_responded() {
 }
 
 #[test]
+fn a_voter_that_a_recovery_made_a_learner_is_not_to_be_replaced_by_a_learner() {
+    let mut observation = healthy();
+    stop(&mut observation, 2, down());
+    observation.members[2].is_learner = true;
+    let remedy = evaluate(&observation, &Thresholds::default()).findings[0].remedy;
+    assert!(remedy.contains("`quorate member add`") && !remedy.contains("member replace"), "{remedy}");
+}
+
+#[test]
 fn an_expired_certificate_is_critical_with_any_threshold() {
     let mut observation = healthy();
     report(&mut observation).certificates[0].not_after = i64::MIN;
