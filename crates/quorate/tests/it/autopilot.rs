@@ -269,7 +269,7 @@ mod slow {
             let mut cluster = Cluster::form(1, &[]);
             cluster.start(1, &["--drain-delay=10m"]);
             cluster.wait_members("n0 (n1)");
-            cluster.wait_ready(1);
+            eventually_blocking("readiness", || cluster.http(1, "GET", "/readyz?scope=member") == Some(200));
             if has_keyspace {
                 assert!(cluster.cli(0, &["keyspace", "create", "orders", "--replicas=1"]).status.success());
             }
@@ -295,7 +295,7 @@ mod slow {
         let mut cluster = Cluster::form(1, &[]);
         cluster.start(1, &["--drain-delay=2s"]);
         cluster.wait_members("n0 (n1)");
-        cluster.wait_ready(1);
+        eventually_blocking("readiness", || cluster.http(1, "GET", "/readyz?scope=member") == Some(200));
         let started = std::time::Instant::now();
         assert!(cluster.cli(0, &["member", "remove", "n1"]).status.success());
         assert!(started.elapsed() >= std::time::Duration::from_secs(2));
