@@ -3,7 +3,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use quorate_proto::quorate_v1::{CertificateExpiry, MemberReportResponse};
-use quorate_proto::state::RECEIVING_SNAPSHOT;
+use quorate_proto::state::{RECEIVING_SNAPSHOT, SHUTTING_DOWN};
 
 use super::evaluate::Evaluator;
 use super::recovery::is_split_brain;
@@ -36,6 +36,11 @@ impl Evaluator<'_> {
                 // A member cannot be replaced without a quorum, and one with an old disk waits for that to return.
                 let remedy = if self.observation.quorum_error.is_some() {
                     "Start it or repair its network. If it is running, its log says what it waits for"
+                } else if member.is_learner {
+                    // A recovery makes the lost voters learners, and `member replace` would add learners for them.
+                    "Start it or repair its network. If its data is lost, run `quorate member remove`, and then `quorate \
+                     member add` for its successor, with --learner only if that is not to vote; with autopilot (--join), \
+                     start it with an empty data directory instead"
                 } else {
                     "Start it or repair its network. If its data is lost, run `quorate member replace`; with autopilot \
                      (--join), start it with an empty data directory instead"
@@ -51,6 +56,8 @@ impl Evaluator<'_> {
                     let problem = format!("reports: {}", member.errors.join(", "));
                     let remedy = if member.errors.iter().any(|error| error == RECEIVING_SNAPSHOT) {
                         "Wait until it has caught up. Restarting it or the leader begins the transfer again"
+                    } else if member.errors.iter().any(|error| error == SHUTTING_DOWN) {
+                        "Stop no other member until it is back or has been removed"
                     } else {
                         "Check its log and its connection to the leader"
                     };

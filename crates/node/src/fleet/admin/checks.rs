@@ -60,7 +60,7 @@ pub(crate) fn check_available(name: &str, catalog: &Catalog, survey: &Survey) ->
 
 /// Any member may be the leader when the upload is complete.
 pub(crate) fn check_replaceable(name: &str, survey: &Survey) -> Result<(), KeyspaceError> {
-    match survey.member_without(|support| support.is_newer_than_0_4) {
+    match survey.member_on_0_4() {
         Some(member) => invalid(format!(
             "member {member} runs a version that cannot replace keyspace {name:?} in one step; upgrade it first"
         )),

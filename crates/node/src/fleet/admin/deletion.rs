@@ -74,11 +74,8 @@ impl Deletions {
         if remembers && record.is_ready {
             edit.remember(&record.name, zones(record));
         }
-        // Only an older member leaves the field out. It would have dropped a request to purge, and it tells its client
-        // that nothing is kept.
-        let erases = request.purge.unwrap_or(true);
         // A keyspace that is not ready has acknowledged no write.
-        let kept_seconds = if erases || !record.is_ready { 0 } else { self.retention_seconds() };
+        let kept_seconds = if request.purge() || !record.is_ready { 0 } else { self.retention_seconds() };
         if kept_seconds > 0 {
             let now_ms = self.env.wall_clock_ms();
             let expires_ms = now_ms.saturating_add(kept_seconds.saturating_mul(1000));
