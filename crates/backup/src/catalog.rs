@@ -7,7 +7,7 @@
 use crate::Location;
 use crate::error::Result;
 use crate::format::{
-    Base, CopyFork, Fork, Founder, Head, Home, Member, Name, Origin, Pack, Retired, Segment, TimelineId, unseal,
+    Base, CopyFork, Founder, Head, Home, Member, Name, Origin, Pack, Retired, Segment, TimelineId, unseal,
 };
 use crate::{released, times};
 use quorate_core::Revision;
@@ -156,6 +156,31 @@ pub(crate) async fn list<T: Name>(
     Ok(objects)
 }
 
+/// Lists the objects after each of `offsets` in turn, and at last all of them, until one `is_enough`.
+///
+/// In a versioned bucket, a listing passes over a delete marker for each object in its range that was deleted in the
+/// last days or weeks. Most of those sort before the objects that still exist.
+pub(crate) async fn list_back<T: Name>(
+    location: &Location,
+    timeline: TimelineId,
+    offsets: Vec<String>,
+    is_enough: impl Fn(&T) -> bool,
+) -> Result<Vec<Stored<T>>> {
+    for offset in offsets.iter().filter(|_| location.may_keep_versions()) {
+        let objects = list(location, timeline, Some(offset)).await?;
+        if objects.iter().any(|(name, _)| is_enough(name)) {
+            return Ok(objects);
+        }
+    }
+    list(location, timeline, None).await
+}
+
+/// Offsets for the names of segments and heads, further and further before `index`.
+pub(crate) fn offsets_before(index: u64) -> Vec<String> {
+    let starts = [1 << 6, 1 << 12, 1 << 18].into_iter().filter_map(|distance| index.checked_sub(distance));
+    starts.map(|start| format!("{start:020}")).collect()
+}
+
 impl Catalog {
     pub(crate) fn empty(home: Home) -> Self {
         Self {
@@ -189,19 +214,12 @@ impl Catalog {
         Ok(Self { bases, segments, heads, ..Self::empty(Home::Own(timeline)) })
     }
 
-    /// As [`Self::load`], with what relates the timeline to others.
-    pub(crate) async fn load_with_origin(location: &Location, timeline: TimelineId) -> Result<Self> {
-        // First, because the other objects are uploaded before any segment.
-        let mut catalog = Self::load(location, timeline).await?;
-        catalog.members = members(location, timeline).await?;
-        catalog.is_retired = is_retired(location, timeline, catalog.heads.last().copied()).await?;
-        if let Some((origin, founders)) = origin_with_founders(location, timeline).await? {
-            catalog.founders = founders;
-            catalog.copies = list(location, timeline, None).await?.into_iter().map(|(copy, _)| copy).collect();
-            catalog.forks = list(location, timeline, None).await?.into_iter().map(|(Fork(id), _)| id).collect();
-            catalog.origin = Some(origin);
-        }
-        Ok(catalog)
+    /// Only the bases, and the segments from the newest base on.
+    pub(crate) async fn load_end(location: &Location, timeline: TimelineId) -> Result<Self> {
+        let bases = list::<Base>(location, timeline, None).await?;
+        let next = bases.last().map_or(0, |(base, _)| base.next);
+        let segments = list_back(location, timeline, offsets_before(next), |it: &Segment| it.first <= next).await?;
+        Ok(Self { bases, segments, ..Self::empty(Home::Own(timeline)) })
     }
 
     /// Whether one cluster, or copies of it, wrote both timelines.

@@ -28,6 +28,7 @@ mod error;
 mod format;
 mod options;
 mod placement;
+mod record;
 mod released;
 mod restore_time;
 mod shared;

@@ -37,7 +37,22 @@ pub(crate) async fn record(
         return Ok(());
     }
     let number = newest.map_or(1, |(newest, _)| newest.number.saturating_add(1));
-    let name = Placement { number, time_ms }.path(timeline);
+    put(location, timeline, Placement { number, time_ms }, placement).await
+}
+
+/// Uploads the current placement again, if there is one. The copy keeps its number, so it never hides a change.
+pub(crate) async fn renew(location: &Location, timeline: TimelineId, time_ms: u64) -> Result<()> {
+    let mut older = list::<Placement>(location, timeline, None).await?;
+    let Some((newest, bytes)) = older.pop() else { return Ok(()) };
+    let placement = read(location, timeline, (newest, bytes)).await?;
+    put(location, timeline, Placement { time_ms: time_ms.max(newest.time_ms + 1), ..newest }, &placement).await?;
+    // A restore may be about to read the one that was current until now.
+    location.discard(older.iter().map(|(old, _)| old.path(timeline)).collect()).await;
+    Ok(())
+}
+
+async fn put(location: &Location, timeline: TimelineId, name: Placement, placement: &KeyspaceSettings) -> Result<()> {
+    let name = name.path(timeline);
     location.put(&name, seal(&name, None, [encode_settings(placement)])?.into()).await
 }
 

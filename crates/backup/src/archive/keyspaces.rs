@@ -53,7 +53,8 @@ impl Keyspaces {
         let (versions, version_bytes) = shared::catalog_versions(location, timeline).await?;
         let first_of_catalog = problems.len();
         problems.extend(versions.problems);
-        if had_catalog && version_bytes.is_empty() {
+        // The marker is as old as the catalog, and may have been lost with it.
+        if (had_catalog || !tracks.is_empty()) && version_bytes.is_empty() {
             let directory = CatalogVersion::directory(timeline);
             problems.push(format!("{directory}: the cluster had named keyspaces, but their catalog is missing"));
         }
@@ -65,6 +66,12 @@ impl Keyspaces {
         let end_time_ms = end_time_ms(default, &known);
         let catalog_problem = problems.get(first_of_catalog).cloned();
         Ok(Self { timeline, end_time_ms, versions: versions.found, version_bytes, known, problems, catalog_problem })
+    }
+
+    /// Fails if the timeline had a catalog, and no version of it can be read.
+    pub(super) fn check_catalog(&self) -> Result<()> {
+        let problem = self.catalog_problem.clone().filter(|_| self.versions.is_empty());
+        problem.map_or(Ok(()), |problem| Err(BackupError::Missing(problem)))
     }
 
     /// The end of `span`, if the latest write is wanted and other keyspaces were archived for clearly longer.

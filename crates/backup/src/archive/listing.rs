@@ -9,7 +9,7 @@ use super::target::Target;
 use crate::catalog::{self, Catalog};
 use crate::error::{BackupError, Result};
 use crate::format::{Base, Name, Retired};
-use crate::{BackupUrl, Location};
+use crate::{BackupUrl, Location, record};
 use quorate_crypto::Keyring;
 use quorate_node::Config;
 use quorate_node::archive::BaseInstall;
@@ -41,7 +41,11 @@ impl Archive {
         let mut catalogs = Vec::new();
         for id in catalog::timelines(&location).await? {
             if id.to_string().starts_with(timeline.unwrap_or_default()) {
-                catalogs.push(Catalog::load_with_origin(&location, id).await?);
+                // First, because the other objects are uploaded before any segment.
+                let mut catalog = Catalog::load(&location, id).await?;
+                record::load(&location, &mut catalog).await?;
+                catalog.is_retired = catalog::is_retired(&location, id, catalog.heads.last().copied()).await?;
+                catalogs.push(catalog);
             }
         }
         catalog::inherit_members(&mut catalogs);

@@ -22,9 +22,9 @@ struct Candidate<'a> {
 }
 
 impl Archive {
-    /// Whether the archive knows any keyspace besides the default one.
+    /// Whether the archive knows any keyspace besides the default one, or has lost the catalog that did.
     pub fn has_named_keyspaces(&self) -> bool {
-        self.keyspaces.iter().any(|keyspaces| !keyspaces.known.is_empty())
+        self.keyspaces.iter().any(|keyspaces| !keyspaces.known.is_empty() || keyspaces.catalog_problem.is_some())
     }
 
     /// Whether the archive knows a named keyspace with this name, which may have been deleted since.
@@ -43,6 +43,9 @@ impl Archive {
             return self.plan(target);
         }
         if !self.has_keyspace(name) {
+            if let Some(problem) = self.keyspaces.iter().rev().find_map(|it| it.catalog_problem.clone()) {
+                return Err(BackupError::Missing(problem));
+            }
             let url = self.location.url();
             return Err(BackupError::Target(format!("{url} has no keyspace {name:?}; see `quorate backup list`")));
         }
@@ -53,6 +56,9 @@ impl Archive {
         let mut damage = None;
         let mut reason = "is outside the restorable window";
         for (timeline, keyspaces) in self.catalogs.iter().zip(&self.keyspaces) {
+            if Some(keyspaces.timeline) == preferred {
+                keyspaces.check_catalog()?;
+            }
             let choices = choices(keyspaces, name, target);
             if !is_eligible(&self.catalogs, timeline) {
                 if choices.iter().any(|it| matches!(it, Choice::Restore { ends_early: None, .. })) {

@@ -60,6 +60,11 @@ impl Archive {
             [only] if !only.bases.is_empty() => Some(only),
             _ => None,
         };
+        if let Some(catalog) = chosen {
+            self.keyspaces[self.position(&id(catalog))?].check_catalog().map_err(|error| {
+                BackupError::Missing(format!("{error}; `quorate backup restore --skip-keyspace '*'` restores the rest"))
+            })?;
+        }
         chosen.map(id).ok_or_else(|| {
             let timelines = describe_timelines(&self.catalogs);
             BackupError::Target(format!("choose one of the backup's timelines with --keep TIMELINE:{timelines}"))

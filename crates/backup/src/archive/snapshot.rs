@@ -5,7 +5,7 @@ use super::replay::Replayed;
 use crate::error::{BackupError, Result};
 use bytes::Bytes;
 use quorate_crypto::{Keyring, MasterKey, Sha256};
-use quorate_node::archive::{BaseInstall, Replay};
+use quorate_node::archive::{BaseInstall, Replay, keyspaces_in_base};
 use quorate_node::env::{Env, OsEnv};
 use quorate_node::{Config, HashedSnapshot};
 use std::sync::Arc;
@@ -15,6 +15,7 @@ use tempfile::TempDir;
 pub struct PointSnapshot {
     reader: HashedSnapshot,
     damaged_bases: Vec<String>,
+    named_keyspaces: Vec<String>,
     replay: Replay,
     _scratch: TempDir,
 }
@@ -39,9 +40,19 @@ impl Plan {
         let temporary = Keyring::new(MasterKey::new(rand::random()));
         let total = self.replayer.bytes();
         let mut progress = |done| progress(done, total);
-        let begin = |header: &[u8]| BaseInstall::new(&config, Some(&temporary), env.clone(), header);
+        let mut named_keyspaces = Vec::new();
+        let begin = |header: &[u8]| {
+            named_keyspaces = keyspaces_in_base(header)?;
+            BaseInstall::new(&config, Some(&temporary), env.clone(), header)
+        };
         let Replayed { replay, damaged_bases, .. } = self.replayer.run(begin, keyring, &mut progress).await?;
-        Ok(PointSnapshot { reader: HashedSnapshot::new(replay.snapshot()?), damaged_bases, replay, _scratch: scratch })
+        Ok(PointSnapshot {
+            reader: HashedSnapshot::new(replay.snapshot()?),
+            damaged_bases,
+            named_keyspaces,
+            replay,
+            _scratch: scratch,
+        })
     }
 }
 
@@ -54,6 +65,12 @@ impl PointSnapshot {
     /// As [`RestoredCluster::damaged_bases`](super::RestoredCluster::damaged_bases).
     pub fn damaged_bases(&self) -> &[String] {
         &self.damaged_bases
+    }
+
+    /// If this is a cluster's default keyspace, the named keyspaces that existed beside it at its base. The snapshot does
+    /// not hold their data.
+    pub fn named_keyspaces(&self) -> &[String] {
+        &self.named_keyspaces
     }
 
     /// The bytes that have not been returned yet.

@@ -25,6 +25,9 @@ const CHECK_INTERVAL_MAX: Duration = Duration::from_hours(1);
 const BACKOFF_MAX: Duration = Duration::from_mins(5);
 /// How long a base waits for the log before it. After that, a base behind a gap is better than none.
 const LOG_TIMEOUT: Duration = Duration::from_secs(30);
+/// After this many base intervals, even a keyspace without writes gets a new base, and so a new lock in a write-once
+/// bucket.
+const IDLE_INTERVALS: u32 = 7;
 
 /// Which base a keyspace needs.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -87,22 +90,19 @@ pub(super) fn check_interval(context: &Context) -> Duration {
 }
 
 async fn maintain(context: &Context, timeline: TimelineId) -> Result<()> {
+    // A base does not wait for the listing of the whole timeline, which passes over all of its delete markers.
+    let uploaded = upload_if_due(context, timeline).await;
     let catalog = Catalog::load(&context.location, timeline).await?;
-    encryption::check_bases(context, catalog.bases.iter().map(|(base, _)| base))?;
     let missing = catalog.missing().into_iter().next().map(|missing| {
         BackupError::Missing(format!(
             "{missing}, so some earlier points cannot be restored; find out what deletes objects"
         ))
     });
     context.status.report(Task::History, missing.map_or(Ok(()), Err));
-    let newest = catalog.bases.last().map(|(base, _)| base);
-    let expect_base = |next| context.expect(timeline, |expected| expected.base_next = expected.base_next.max(next));
-    expect_base(newest.map(|base| base.next));
-    context.status.base_taken(newest.map(|base| base.time_ms));
-    context.status.set_window_start(catalog.spans().last().map(|span| span.start_time_ms));
-    if let Some(kind) = due(context, catalog.run_without_base(), newest) {
-        expect_base(upload(context, Home::Own(timeline), kind, || false).await?.map(|base| base.next));
+    if catalog.run_without_base().is_none() {
+        context.status.set_window_start(catalog.spans().last().map(|span| span.start_time_ms));
     }
+    uploaded?;
     // Bases go first, so that an interruption never leaves one without its segments.
     for names in catalog.expired(context.cutoff_ms(), now_ms()) {
         context.location.delete(names).await?;
@@ -115,13 +115,30 @@ async fn maintain(context: &Context, timeline: TimelineId) -> Result<()> {
     Ok(())
 }
 
+async fn upload_if_due(context: &Context, timeline: TimelineId) -> Result<()> {
+    let end = Catalog::load_end(&context.location, timeline).await?;
+    encryption::check_bases(context, end.bases.iter().map(|(base, _)| base))?;
+    let newest = end.bases.last().map(|(base, _)| base);
+    let expect_base = |next| context.expect(timeline, |expected| expected.base_next = expected.base_next.max(next));
+    expect_base(newest.map(|base| base.next));
+    context.status.base_taken(newest.map(|base| base.time_ms));
+    if let Some(span) = end.spans().last() {
+        context.status.open_window(span.start_time_ms);
+    }
+    if let Some(kind) = due(context, end.run_without_base(), newest) {
+        expect_base(upload(context, Home::Own(timeline), kind, || false).await?.map(|base| base.next));
+    }
+    Ok(())
+}
+
 /// `run_without_base` is the first index of the newest consecutive segments, if no base makes them restorable. The
 /// status then reports a lag until a base is uploaded.
 pub(super) fn due(context: &Context, run_without_base: Option<u64>, newest: Option<&Base>) -> Option<BaseKind> {
     let is_outdated = |base: &Base| {
         // A base from a clock that was ahead must not delay the next one.
         let age = Duration::from_millis(now_ms().abs_diff(base.time_ms));
-        age >= context.options.base_interval && base.next < context.source.next_index()
+        let intervals = if base.next < context.source.next_index() { 1 } else { IDLE_INTERVALS };
+        age >= context.options.base_interval.saturating_mul(intervals)
             || context.has_long_log()
             // After a rotation, the newest points must not depend on the old key.
             || base.key != key_name(&context.source)

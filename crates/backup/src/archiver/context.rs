@@ -13,6 +13,7 @@ use quorate_node::archive::ArchiveSource;
 use quorate_node::env::bulkhead;
 use quorate_node::{Error, Node};
 use std::collections::BTreeSet;
+use std::sync::atomic::AtomicBool;
 use tokio::sync::Notify;
 
 /// The backup of one keyspace on this member.
@@ -26,6 +27,8 @@ pub(super) struct Context {
     pub expected: Mutex<Option<Expected>>,
     /// Starts the next audit early.
     pub suspicion: Notify,
+    /// Asks for a new version of the catalog, although it has not changed.
+    pub is_catalog_due: AtomicBool,
     /// Remembered because the log entry that gives one away is purged sooner or later.
     pub timelines_of_copies: Mutex<BTreeSet<TimelineId>>,
     clock: Mutex<RetentionClock>,
@@ -44,6 +47,7 @@ impl Context {
             status,
             expected: Mutex::default(),
             suspicion: Notify::new(),
+            is_catalog_due: AtomicBool::new(false),
             timelines_of_copies: Mutex::default(),
             clock,
             log_since_base: Mutex::default(),

@@ -6,7 +6,7 @@
 use super::context::Context;
 use crate::catalog::{is_retired, list, members, newest_head, origin_with_founders, timelines};
 use crate::error::Result;
-use crate::format::{Founder, Head, Segment, TimelineId};
+use crate::format::{Founder, Head, Segment, SharedBase, TimelineId};
 use crate::shared::newest_catalog_version;
 use crate::times::SKEW_MS;
 use quorate_core::Revision;
@@ -141,5 +141,9 @@ async fn has_data(context: &Context, timeline: TimelineId, head: Head) -> Result
     if newest.is_none_or(|segment| segment.revision != Revision::INITIAL) {
         return Ok(true);
     }
-    Ok(newest_catalog_version(&context.location, timeline).await?.is_some_and(|(_, listed)| !listed.is_empty()))
+    match newest_catalog_version(&context.location, timeline).await? {
+        Some((_, listed)) => Ok(!listed.is_empty()),
+        // The catalog may have been lost.
+        None => Ok(!list::<SharedBase>(&context.location, timeline, None).await?.is_empty()),
+    }
 }

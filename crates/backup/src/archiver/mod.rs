@@ -16,6 +16,7 @@ mod neighbours;
 mod origin;
 mod poll;
 mod reader;
+mod renewal;
 mod resume;
 mod status;
 mod tip;
@@ -184,6 +185,7 @@ async fn run_own(context: &Context, stop: CancellationToken) {
             never = log.run() => match never {},
             never = bases::run(context, runs.clone()) => match never {},
             never = neighbours::run(context, runs.clone()) => match never {},
+            never = renewal::run(context, runs.clone()) => match never {},
             never = catalog.run() => match never {},
             never = keyspaces::retention::run(context, runs) => match never {},
             never = audit::run(context) => match never {},

@@ -8,12 +8,15 @@ use super::context::Context;
 use super::encryption;
 use super::expected::Expected;
 use super::origin::{self, Parent};
-use crate::catalog::{self, list, members, timelines};
+use crate::catalog::{self, list, list_back, members, offsets_before, timelines};
 use crate::error::Result;
 use crate::format::{Cause, Head, Origin, Segment, TimelineId};
 use crate::released;
 use quorate_node::archive::ArchiveSource;
 use std::collections::BTreeSet;
+
+/// How far back to look for the head of an idle keyspace, in turn. Its leader replaces it every 30 seconds.
+const HEAD_AGES_MS: [u64; 3] = [120_000, 3_600_000, 86_400_000];
 
 /// The end of a timeline, from which a leader continues.
 pub(super) struct Tail {
@@ -50,6 +53,29 @@ impl Tail {
 }
 
 pub(super) async fn own_timeline(context: &Context) -> Result<Option<Tail>> {
+    let Some(tail) = own_timeline_without_head(context).await? else { return Ok(None) };
+    Ok(Some(Tail { head: newest_head(context, tail.timeline).await?, ..tail }))
+}
+
+/// Searches backwards from where this member's log suggests, and so passes over few of the heads that were deleted.
+async fn newest_head(context: &Context, timeline: TimelineId) -> Result<Option<Head>> {
+    let location = &context.location;
+    let mut offsets = Vec::new();
+    if location.may_keep_versions() {
+        let near_end = offsets_before(context.source.next_index());
+        if let Some((segment, _)) = list_back(location, timeline, near_end, |_: &Segment| true).await?.pop() {
+            let Segment { first, next, .. } = segment;
+            let idle_times = HEAD_AGES_MS.iter().map(|age_ms| now_ms().saturating_sub(*age_ms));
+            let idle_times = idle_times.filter(|time_ms| *time_ms > segment.time_ms);
+            offsets.extend(idle_times.map(|time_ms| Head { first, next, time_ms }.to_string()));
+            offsets.push(format!("{first:020}"));
+            offsets.extend(offsets_before(first));
+        }
+    }
+    Ok(list_back(location, timeline, offsets, |_: &Head| true).await?.pop().map(|(head, _)| head))
+}
+
+async fn own_timeline_without_head(context: &Context) -> Result<Option<Tail>> {
     let location = &context.location;
     let own = context.source.data_dir_ids();
     for timeline in timelines(location).await?.into_iter().rev().filter(|id| id.cluster == context.node.cluster_id()) {
@@ -59,16 +85,17 @@ pub(super) async fn own_timeline(context: &Context) -> Result<Option<Tail>> {
         }
         let origin = catalog::origin(location, timeline).await?;
         if origin::is_on_own_branch(context, timeline, origin).await? {
-            let head = catalog::newest_head(location, timeline).await?;
-            return Ok(Some(Tail { members, head, ..Tail::new(timeline, origin) }));
+            return Ok(Some(Tail { members, ..Tail::new(timeline, origin) }));
         }
     }
     Ok(None)
 }
 
-/// The index of an entry that is archived, along with everything before it. 0 if there is none.
+/// The index of an entry that is archived, along with everything before it. 0 if this member's log has none.
 pub(super) async fn archived_index(context: &Context) -> Result<u64> {
-    Ok(own_timeline(context).await?.and_then(|tail| tail.head).map_or(0, |head| head.first))
+    let Some(tail) = own_timeline_without_head(context).await? else { return Ok(0) };
+    let after = format!("{:020}", context.source.first_index());
+    Ok(list::<Head>(&context.location, tail.timeline, Some(&after)).await?.pop().map_or(0, |(head, _)| head.first))
 }
 
 /// Returns the tail of this cluster's timeline, or a new timeline if there is none that agrees with the log.

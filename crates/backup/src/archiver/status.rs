@@ -60,6 +60,7 @@ pub(super) enum Task {
     Log,
     Base,
     Catalog,
+    Renewal,
     Retention,
     Audit,
     Neighbours,

@@ -15,7 +15,9 @@ const COMPARISONS_MAX: usize = 64;
 /// Returns why the timeline must not be continued, if another writer has added entries that this cluster lacks.
 pub(super) async fn find_mismatch(context: &Context, tail: &mut Tail) -> Result<Option<String>> {
     let after = tail.head.map(|head| format!("{:020}", head.first));
-    let heads = list::<Head>(&context.location, tail.timeline, after.as_deref()).await?;
+    // This member's earlier heads have left delete markers. A writer whose head sorts before its own sees that one.
+    let own = tail.head.map(|head| head.to_string());
+    let heads = list::<Head>(&context.location, tail.timeline, own.as_deref()).await?;
     let others: Vec<_> = heads.into_iter().map(|(head, _)| head).filter(|head| Some(*head) != tail.head).collect();
     // A head that only confirms the same segment adds no entries.
     let is_news = |head: &Head| {

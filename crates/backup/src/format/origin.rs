@@ -174,6 +174,26 @@ impl fmt::Display for CopyFork {
     }
 }
 
+/// A copy of the timeline's origin, members, forks and copies at one time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Record {
+    pub time_ms: u64,
+}
+
+impl Name for Record {
+    const DIRECTORY: &str = "record";
+
+    fn from_fields(text: &str) -> Option<Self> {
+        time(text).map(|time_ms| Self { time_ms })
+    }
+}
+
+impl fmt::Display for Record {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.time_ms)
+    }
+}
+
 /// An empty object by which the leader of a named keyspace asks for a new timeline, because this one holds entries of
 /// the keyspace that it never committed. Only the default keyspace's leader begins timelines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

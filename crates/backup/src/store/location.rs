@@ -224,6 +224,17 @@ impl Location {
         Err(self.error(name, &error))
     }
 
+    /// Whether a deleted object may leave a delete marker, which listings have to pass over.
+    pub(crate) fn may_keep_versions(&self) -> bool {
+        self.url.local_path().is_none()
+    }
+
+    /// Gives an object new content, and returns whether that succeeded. A write-once bucket refuses it.
+    pub(crate) async fn overwrite(&self, name: &str, bytes: Bytes) -> bool {
+        let outcome = self.request().put(&self.path(name), bytes.into()).await;
+        outcome.inspect_err(|error| tracing::debug!(error = describe(error), "cannot overwrite an object")).is_ok()
+    }
+
     pub(super) async fn get(&self, name: &str, range: Range<u64>) -> Result<Bytes> {
         self.read(name, range).await.map_err(|error| self.error(name, &error))
     }

@@ -1,4 +1,5 @@
-//! Archives the catalog whenever a keyspace is created, updated or deleted. Runs on the default keyspace's leader.
+//! Archives the catalog whenever a keyspace is created, updated or deleted, and at each
+//! [renewal](crate::archiver::renewal). Runs on the default keyspace's leader.
 //!
 //! The placement of the replicas is not archived, because a restored cluster has other members.
 
@@ -17,6 +18,7 @@ use quorate_core::GroupId;
 use quorate_node::archive::CatalogEntry;
 use std::collections::BTreeSet;
 use std::convert::Infallible;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -27,20 +29,32 @@ const RETRY_MAX: Duration = Duration::from_secs(5);
 pub(in crate::archiver) struct CatalogWriter<'a> {
     context: &'a Context,
     timeline: watch::Receiver<Option<TimelineId>>,
-    /// The timeline that the next two fields describe.
+    /// The timeline that the next three fields describe.
     checked_timeline: Option<TimelineId>,
     /// `None` until the first upload, so that each leader writes a version, under its current key.
     archived: Option<Vec<CatalogEntry>>,
     /// The applied index at which the catalog was last found to be archived.
     checked_index: Option<u64>,
-    /// Whether an upload has failed. Its catalog may reach the archive anyway, also from another member, so the next
-    /// upload is needed even if the change has been undone.
+    /// The time of the last version that this leader has uploaded.
+    uploaded_ms: Option<u64>,
+    /// Whether a renewal is due, or an upload has failed.
+    ///
+    /// A failed upload's catalog may reach the archive anyway, also from another member, so the next upload is needed
+    /// even if the change has been undone.
     is_upload_owed: bool,
 }
 
 impl<'a> CatalogWriter<'a> {
     pub(in crate::archiver) fn new(context: &'a Context, timeline: watch::Receiver<Option<TimelineId>>) -> Self {
-        Self { context, timeline, checked_timeline: None, archived: None, checked_index: None, is_upload_owed: false }
+        Self {
+            context,
+            timeline,
+            checked_timeline: None,
+            archived: None,
+            checked_index: None,
+            uploaded_ms: None,
+            is_upload_owed: false,
+        }
     }
 
     pub(in crate::archiver) async fn run(&mut self) -> Infallible {
@@ -60,6 +74,12 @@ impl<'a> CatalogWriter<'a> {
         if self.checked_timeline.replace(timeline) != Some(timeline) {
             self.archived = None;
             self.checked_index = None;
+            self.uploaded_ms = None;
+        }
+        // A cluster that has never had a named keyspace has no catalog to renew.
+        if context.is_catalog_due.swap(false, Ordering::Relaxed) && self.uploaded_ms.is_some() {
+            self.is_upload_owed = true;
+            self.checked_index = None;
         }
         // Read before the catalog, so that a deposed leader's outdated version sorts before its successor's.
         let next = context.source.next_index();
@@ -73,7 +93,11 @@ impl<'a> CatalogWriter<'a> {
         };
         self.is_upload_owed |= !is_archived;
         if self.is_upload_owed {
-            put(context, timeline, next, &entries).await?;
+            // A copy from a clock that has gone back must not claim to have been current before its original.
+            let original_ms = self.uploaded_ms.filter(|_| is_archived);
+            let time_ms = now_ms().max(original_ms.map_or(0, |original_ms| original_ms + 1));
+            put(context, timeline, next, time_ms, &entries).await?;
+            self.uploaded_ms = Some(time_ms);
             self.is_upload_owed = false;
         }
         self.archived = Some(entries);
@@ -102,12 +126,11 @@ pub(super) async fn ensure_listed(
             return Ok(unlisted);
         }
     }
-    put(context, timeline, next, &entries).await?;
+    put(context, timeline, next, now_ms(), &entries).await?;
     Ok(absent_from(entries.iter().map(|entry| entry.id).collect()))
 }
 
-async fn put(context: &Context, timeline: TimelineId, next: u64, entries: &[CatalogEntry]) -> Result<()> {
-    let time_ms = now_ms();
+async fn put(context: &Context, timeline: TimelineId, next: u64, time_ms: u64, entries: &[CatalogEntry]) -> Result<()> {
     encryption::check_timeline(context, timeline).await?;
     let listed = |it: &CatalogEntry| Listed { id: it.id, name: it.name.clone(), is_covered: it.is_covered };
     let table = encode_rows(entries.iter().map(listed));

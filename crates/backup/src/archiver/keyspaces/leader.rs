@@ -13,6 +13,7 @@ use super::super::status::Task;
 use super::super::tip::is_foreign;
 use super::catalog;
 use super::fork::FORK_TIMEOUT;
+use super::heads::Reading;
 use super::packs::PackWriter;
 use super::replicas::{Ledger, Replicas};
 use super::stream::{Stream, Tail};
@@ -33,6 +34,12 @@ const PACK_BYTES: usize = 8 << 20;
 /// The time between heads, and the same once nothing has been written for [`QUIET_MS`].
 const HEAD_INTERVAL: Duration = Duration::from_secs(5);
 const QUIET_HEAD_INTERVAL: Duration = Duration::from_secs(30);
+/// For how long a head is overwritten instead of replaced, because each name leaves a delete marker in a versioned
+/// bucket. Retention and the audit go by the time in the name, so it is also at most a small part of the retention.
+const HEAD_NAME_LIFETIME_MAX: Duration = Duration::from_mins(10);
+const HEAD_NAMES_PER_RETENTION_MIN: u32 = 16;
+/// How long a round waits for a reading of the heads that it has started for a new leader.
+const READING_PATIENCE: Duration = Duration::from_millis(500);
 /// How often to look for a new timeline, and how often a member with unreleased log reads the heads.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(15);
 /// How long a new leader whose log starts after the head waits for its predecessor's last head before it accepts a gap.
@@ -61,9 +68,14 @@ struct Session {
     /// The newest marks of all members, as of `heads_read`.
     known: BTreeMap<GroupId, Mark>,
     heads_read: Option<Instant>,
+    reading: Option<Reading>,
+    /// Until when only a new leader starts a reading.
+    rests_until: Instant,
     /// This member's recent heads in the store, oldest first.
     own_heads: Vec<MemberHead>,
     head_written: Option<Instant>,
+    /// The last head that this process has written, and its size, unless a later attempt has failed.
+    last_head: Option<(MemberHead, usize)>,
     last_segment: Option<Instant>,
     /// Since when each new leader has waited for its predecessor's last head.
     handovers: BTreeMap<GroupId, Instant>,
@@ -123,11 +135,10 @@ impl<'a> Leader<'a> {
         }
         let is_new =
             |stream: &Stream| stream.leads() && stream.tail().is_none() && !stream.awaits_fork(session.timeline);
-        let new_leaders: Vec<_> = streams.iter().filter(|stream| is_new(stream)).collect();
-        let holds_log = || streams.iter().any(|stream| stream.tail().is_none() && !session.is_released(stream));
-        if !new_leaders.is_empty() || has_passed(REFRESH_INTERVAL, session.heads_read) && holds_log() {
-            session.read_heads(replicas, streams).await?;
-        }
+        let mut new_leaders: Vec<_> = streams.iter().filter(|stream| is_new(stream)).collect();
+        // A failed reading holds up only the keyspaces that wait for it, so its error comes last.
+        let informed = session.follow_heads(replicas, streams, &new_leaders, is_last).await;
+        new_leaders.retain(|stream| informed.as_ref().is_ok_and(|informed| informed.contains(&stream.keyspace)));
         let checked = encryption::check_bases(replicas.context, session.known.values().flat_map(|mark| &mark.base));
         replicas.ledger.lock().may_upload = checked.is_ok();
         checked?;
@@ -139,16 +150,18 @@ impl<'a> Leader<'a> {
         let is_quiet = has_passed(Duration::from_millis(QUIET_MS), session.last_segment);
         let interval = if is_quiet { QUIET_HEAD_INTERVAL } else { HEAD_INTERVAL };
         let is_head_due = !led.is_empty() && (is_last || has_passed(interval, session.head_written));
-        if is_head_due && session.has_unknown_head(replicas.context).await? {
-            session.read_heads(replicas, streams).await?;
-        }
         let is_complete = session.upload_segments(replicas, &led, is_head_due).await?;
         if is_head_due || !deposed.is_empty() || replicas.ledger.lock().is_urgent {
             session.write_head(replicas, &led).await?;
+            // Looks for the head of a copy of this member.
+            if session.may_read() && !is_last {
+                session.reading = Some(session.start_reading(replicas.context, false));
+            }
         }
         deposed.into_iter().for_each(|stream| *stream.tail.lock() = None);
         session.packs.write_index(is_last).await?;
-        Ok(is_complete)
+        informed?;
+        Ok(is_complete && !(is_last && session.has_waiting_leaders()))
     }
 
     /// Follows the default keyspace into its newest timeline. Every keyspace starts there with a new base.
@@ -194,8 +207,11 @@ impl Session {
             packs: PackWriter::new(context.location.clone(), timeline),
             known: BTreeMap::new(),
             heads_read: None,
+            reading: None,
+            rests_until: Instant::now(),
             own_heads: Vec::new(),
             head_written: None,
+            last_head: None,
             last_segment: None,
             handovers: BTreeMap::new(),
             unlisted: Vec::new(),
@@ -216,10 +232,52 @@ impl Session {
             && self.superseded.get_or_insert_with(Instant::now).elapsed() < FORK_TIMEOUT
     }
 
-    /// Whether there is a head in this member's name that it does not remember writing, as a copy of it would leave.
-    async fn has_unknown_head(&self, context: &Context) -> Result<bool> {
-        let heads = shared::list_heads(&context.location, self.timeline).await?.recent;
-        Ok(heads.iter().any(|(head, _)| head.member == context.node.member_id() && !self.own_heads.contains(head)))
+    fn may_read(&self) -> bool {
+        self.reading.is_none() && self.rests_until <= Instant::now()
+    }
+
+    fn has_waiting_leaders(&self) -> bool {
+        self.reading.as_ref().is_some_and(|reading| !reading.new_leaders.is_empty())
+    }
+
+    fn start_reading(&self, context: &Context, needs_marks: bool) -> Reading {
+        let own = (context.node.member_id(), self.own_heads.clone());
+        Reading::start(context.location.clone(), self.timeline, own, needs_marks)
+    }
+
+    /// Starts a reading of the heads if one is due, and takes in one that has ended. Returns the new leaders that may
+    /// continue from the known marks.
+    async fn follow_heads(
+        &mut self,
+        replicas: &Replicas<'_>,
+        streams: &[Arc<Stream>],
+        new_leaders: &[&Arc<Stream>],
+        is_last: bool,
+    ) -> Result<BTreeSet<GroupId>> {
+        let new_leaders: BTreeSet<_> = new_leaders.iter().map(|stream| stream.keyspace).collect();
+        // One that has lost its leadership meanwhile needs a later listing, should it lead again.
+        if let Some(reading) = &mut self.reading {
+            reading.new_leaders.retain(|keyspace| new_leaders.contains(keyspace));
+        }
+        let is_urgent = !new_leaders.is_empty() && !self.has_waiting_leaders();
+        let holds_log = || streams.iter().any(|stream| stream.tail().is_none() && !self.is_released(stream));
+        if is_urgent || self.may_read() && has_passed(REFRESH_INTERVAL, self.heads_read) && holds_log() {
+            let mut reading = self.start_reading(replicas.context, true);
+            reading.new_leaders = new_leaders;
+            self.reading = Some(reading);
+        }
+        let waits = is_urgent || is_last && self.has_waiting_leaders();
+        let patience = if waits { READING_PATIENCE } else { Duration::ZERO };
+        let Some(mut reading) = self.reading.take() else { return Ok(BTreeSet::new()) };
+        let Some((found, rest)) = reading.finish(patience).await else {
+            self.reading = Some(reading);
+            return Ok(BTreeSet::new());
+        };
+        self.rests_until = Instant::now() + rest;
+        if let Some(heads) = found? {
+            self.learn(replicas, streams, &reading, heads).await?;
+        }
+        Ok(reading.new_leaders)
     }
 
     /// Asks for a fork if one of `marks` contradicts the log of a keyspace that this member archives.
@@ -241,16 +299,19 @@ impl Session {
     }
 
     /// Learns how far the other members have come, and lets the followers purge their logs up to there.
-    async fn read_heads(&mut self, replicas: &Replicas<'_>, streams: &[Arc<Stream>]) -> Result<()> {
+    async fn learn(
+        &mut self,
+        replicas: &Replicas<'_>,
+        streams: &[Arc<Stream>],
+        reading: &Reading,
+        heads: Vec<(MemberHead, Vec<Mark>)>,
+    ) -> Result<()> {
         let context = replicas.context;
-        // A keyspace whose head is corrupt continues from an older one, or starts a new track.
-        let heads = shared::heads(&context.location, self.timeline).await?.found;
         let (own, others): (Vec<_>, Vec<_>) =
             heads.into_iter().partition(|(head, _)| head.member == context.node.member_id());
-        for (head, marks) in &own {
-            if !self.own_heads.contains(head) {
-                self.check_marks(streams, marks).await?;
-            }
+        let unknown: Vec<_> = own.iter().filter(|(head, _)| !reading.familiar.contains(head)).collect();
+        for (_, marks) in &unknown {
+            self.check_marks(streams, marks).await?;
         }
         let others = shared::newest_marks(others.iter().flat_map(|(_, marks)| marks));
         let mut ledger = replicas.ledger.lock();
@@ -259,12 +320,17 @@ impl Session {
         }
         let led: BTreeSet<_> = streams.iter().filter(|it| it.tail().is_some()).map(|it| it.keyspace).collect();
         // Once retention has deleted this member's head, it no longer keeps the bases that the head mentioned.
-        let has_expired = own.is_empty() && !self.own_heads.is_empty();
+        let has_expired = own.is_empty() && !self.own_heads.is_empty() && !reading.is_overtaken;
         ledger.marks.retain(|keyspace, mark| {
             let is_newest = others.get(keyspace).is_none_or(|other| other.progress() < mark.progress());
             led.contains(keyspace) || is_newest && !has_expired
         });
-        self.own_heads = own.iter().map(|(head, _)| *head).collect();
+        if reading.is_overtaken {
+            self.own_heads.extend(unknown.iter().map(|(head, _)| *head));
+            self.own_heads.sort();
+        } else {
+            self.own_heads = own.iter().map(|(head, _)| *head).collect();
+        }
         self.known = shared::newest_marks(others.values().chain(own.iter().flat_map(|(_, marks)| marks)));
         self.heads_read = Some(Instant::now());
         for stream in streams.iter().filter(|stream| !led.contains(&stream.keyspace)) {
@@ -277,6 +343,10 @@ impl Session {
 
     /// Finds the tail of each keyspace that this member has begun to lead. One that fails is tried in the next round.
     async fn resume(&mut self, replicas: &Replicas<'_>, streams: &[&Arc<Stream>]) {
+        // The others are still waiting for a reading.
+        if streams.is_empty() && self.has_waiting_leaders() {
+            return;
+        }
         let mut waiting = std::mem::take(&mut self.handovers);
         let mut ready = Vec::new();
         for stream in streams {
@@ -389,11 +459,14 @@ impl Session {
             ledger.is_urgent = false;
             ledger.marks.clone()
         };
-        let sequence = self.own_heads.last().map_or(0, |head| head.sequence + 1);
-        let head = MemberHead { member: context.node.member_id(), sequence, time_ms: now_ms() };
-        let name = head.path(self.timeline);
-        let object = seal(&name, None, [encode_rows(marks.values().cloned())])?;
-        context.location.put(&name, object.into()).await.inspect_err(|_| replicas.ledger.lock().is_urgent = true)?;
+        // With a time that is never 0, the size of the head rarely changes.
+        let rows = marks.values().map(|mark| Mark { confirmed_ms: mark.part().head().time_ms, ..mark.clone() });
+        let outcome = self.put_head(context, &encode_rows(rows)).await;
+        let head = outcome.inspect_err(|_| replicas.ledger.lock().is_urgent = true)?;
+        if let Some(reading) = &mut self.reading {
+            reading.familiar.push(head);
+            reading.is_overtaken = true;
+        }
         self.head_written = Some(Instant::now());
         for stream in led {
             if let Some(mark) =
@@ -402,12 +475,44 @@ impl Session {
                 release(stream, mark);
             }
         }
+        self.own_heads.retain(|older| *older != head);
         if context.location.discard(self.own_heads.iter().map(|head| head.path(self.timeline)).collect()).await {
             self.own_heads.clear();
         }
         self.own_heads.push(head);
         self.own_heads.drain(..self.own_heads.len().saturating_sub(shared::HEADS_PER_MEMBER));
         Ok(())
+    }
+
+    /// Overwrites this member's head if that is safe and the store allows it, and otherwise uploads a new one.
+    async fn put_head(&mut self, context: &Context, table: &str) -> Result<MemberHead> {
+        let Context { location, options, .. } = context;
+        let lifetime = match options.retention {
+            Duration::ZERO => HEAD_NAME_LIFETIME_MAX,
+            retention => HEAD_NAME_LIFETIME_MAX.min(retention / HEAD_NAMES_PER_RETENTION_MIN),
+        };
+        // Taken, because a request that has failed may still arrive, and would then undo later ones.
+        if let Some((head, bytes)) = self.last_head.take()
+            && location.may_keep_versions()
+            && self.own_heads == [head]
+            && Duration::from_millis(now_ms().abs_diff(head.time_ms)) < lifetime
+        {
+            let name = head.path(self.timeline);
+            let object = seal(&name, None, [table])?;
+            // A reader asks for as many bytes as its listing has shown.
+            if object.len() == bytes && location.overwrite(&name, object.into()).await {
+                self.last_head = Some((head, bytes));
+                return Ok(head);
+            }
+        }
+        let sequence = self.own_heads.last().map_or(0, |head| head.sequence + 1);
+        let head = MemberHead { member: context.node.member_id(), sequence, time_ms: now_ms() };
+        let name = head.path(self.timeline);
+        let object = seal(&name, None, [table])?;
+        let bytes = object.len();
+        location.put(&name, object.into()).await?;
+        self.last_head = Some((head, bytes));
+        Ok(head)
     }
 
     /// Moves the marks of deleted keyspaces from the head into a pack, where they expire with the keyspace's segments.

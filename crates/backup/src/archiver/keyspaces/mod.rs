@@ -7,6 +7,7 @@
 
 pub(super) mod catalog;
 mod fork;
+mod heads;
 mod leader;
 mod packs;
 mod replicas;

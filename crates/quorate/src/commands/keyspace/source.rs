@@ -73,6 +73,7 @@ impl Source {
             }
             archive => archive.map_err(CliError::failed)?,
         };
+        let is_implied = keyspace.is_none();
         let keyspace = match &keyspace {
             Some(keyspace) => keyspace.as_str(),
             None => implied_keyspace(&archive, name)?,
@@ -90,6 +91,12 @@ impl Source {
             Ok(ArchivedPoint { snapshot, settings, keyspace })
         };
         let point = despite_retention(archive, timeline.as_deref(), replay).await?;
+        if is_implied && point.snapshot.named_keyspaces().iter().any(|named| named == name) {
+            return Err(CliError::failed(format!(
+                "the cluster had a keyspace {name:?}, but its backup has only the default keyspace; to restore that \
+                 under this name, add --from-keyspace {DEFAULT_KEYSPACE}"
+            )));
+        }
         warn_damaged_bases(point.snapshot.damaged_bases())?;
         Ok(Self::Point(Box::new(point)))
     }
@@ -133,6 +140,10 @@ fn implied_keyspace<'a>(archive: &Archive, name: &'a str) -> Result<&'a str, Cli
         return Ok(DEFAULT_KEYSPACE);
     }
     if !archive.has_keyspace(name) {
+        // A lost catalog may have listed it.
+        if let Err(error @ BackupError::Missing(_)) = archive.plan_keyspace(name, Target::Latest) {
+            return Err(CliError::failed(error));
+        }
         return Err(CliError::failed(format!(
             "the backup has no keyspace {name:?}; choose one with --from-keyspace. `quorate backup list` shows them"
         )));
