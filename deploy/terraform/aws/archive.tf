@@ -41,6 +41,8 @@ resource "aws_s3_bucket_lifecycle_configuration" "archive" {
 
     filter {}
 
+    # Retention leaves a delete marker for each expired upload, and a restore's listings pass over all of them. A marker
+    # goes only after the version behind it, so more noncurrent days make those listings slower.
     expiration {
       expired_object_delete_marker = true
     }

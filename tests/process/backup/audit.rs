@@ -32,6 +32,33 @@ async fn an_archive_that_lost_all_named_keyspaces_does_not_verify() {
     assert!(archive.restore_report(&["--skip-keyspace=*"]).contains(problem));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_keyspace_whose_catalog_is_lost_does_not_get_the_data_of_the_default_one() {
+    let Some(archive) = Archive::new() else { return };
+    let mut cluster = Cluster::start(archive.spec(1).flag("--backup-base-interval=1s")).await.unwrap();
+    connect(&cluster, "default").await.keyspace_create("a", KeyspaceOptions::new(), None).await.unwrap();
+    archive.wait_for_keyspace("a", write(&cluster, "a", "1").await).await;
+    // The second of two new bases is sure to name the keyspace.
+    let bases = archive.objects("base").len();
+    eventually("two bases", async || {
+        put(&cluster, "k", "default").await;
+        archive.objects("base").len() >= bases + 2
+    })
+    .await;
+    cluster.terminate(0).await;
+    let timeline = archive.path().join(archive.timelines()[0]["id"].as_str().unwrap());
+    let other = Cluster::start(ClusterSpec::new(1)).await.unwrap();
+    let cli = archive.cli(&other);
+    let restore = format!("keyspace restore a {}", archive.url());
+
+    std::fs::remove_dir_all(timeline.join("keyspaces/catalog")).unwrap();
+    std::fs::remove_dir_all(timeline.join("default/includes")).unwrap();
+    cli.fails(&restore, "their catalog is missing");
+    std::fs::remove_dir_all(timeline.join("keyspaces")).unwrap();
+    cli.fails(&restore, "its backup has only the default keyspace");
+    cli.run(&format!("{restore} --from-keyspace default"));
+}
+
 mod nightly {
     use super::*;
 

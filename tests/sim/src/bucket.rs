@@ -2,6 +2,7 @@
 
 use crate::plan::StoreOutage;
 use crate::random::Random;
+use crate::versions::Versions;
 use async_trait::async_trait;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt, TryStreamExt};
@@ -37,11 +38,20 @@ struct State {
     delayed: Vec<(Path, PutPayload)>,
     /// Whether objects can be neither replaced nor deleted.
     is_write_once: bool,
+    versions: Option<Versions>,
+    requests: usize,
 }
 
 impl Bucket {
     pub fn new(random: Random) -> Arc<Bucket> {
-        let state = State { random, outages: BTreeMap::new(), delayed: Vec::new(), is_write_once: false };
+        let state = State {
+            random,
+            outages: BTreeMap::new(),
+            delayed: Vec::new(),
+            is_write_once: false,
+            versions: None,
+            requests: 0,
+        };
         Arc::new(Bucket { objects: InMemory::new(), state: Mutex::new(state) })
     }
 
@@ -58,6 +68,32 @@ impl Bucket {
     #[cfg(test)]
     pub fn set_write_once(&self, is_write_once: bool) {
         self.state.lock().is_write_once = is_write_once;
+    }
+
+    #[cfg(test)]
+    pub fn set_versions(&self, versions: Versions) {
+        self.state.lock().versions = Some(versions);
+    }
+
+    #[cfg(test)]
+    pub fn with_versions<T>(&self, access: impl FnOnce(&mut Versions) -> T) -> T {
+        access(self.state.lock().versions.as_mut().unwrap())
+    }
+
+    /// As [`Self::copy`], without the objects whose lock has ended.
+    #[cfg(test)]
+    pub fn copy_locked(&self) -> Location {
+        let copy = self.objects.fork();
+        let objects: Vec<ObjectMeta> = immediately(copy.list(None).try_collect());
+        for object in objects.iter().filter(|object| !self.with_versions(|all| all.is_locked(&object.location))) {
+            immediately(copy.delete(&object.location));
+        }
+        Location::simulated(Arc::new(copy))
+    }
+
+    #[cfg(test)]
+    pub fn requests(&self) -> usize {
+        self.state.lock().requests
     }
 
     /// The number of objects whose path contains `text`.
@@ -128,8 +164,26 @@ impl Connection {
         tokio::time::sleep(latency).await;
     }
 
+    fn list_after(&self, prefix: Option<&Path>, offset: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
+        let connection = self.clone();
+        let (prefix, offset) = (prefix.cloned(), offset.cloned());
+        let listing = async move {
+            let Bucket { objects, state } = &*connection.bucket;
+            let list = async {
+                let delay = state.lock().versions.as_mut().map(|all| all.list(prefix.as_ref(), offset.as_ref()));
+                if let Some(delay) = delay {
+                    tokio::time::sleep(delay).await;
+                }
+                Ok(objects.list_with_offset(prefix.as_ref(), &offset.clone().unwrap_or_default()))
+            };
+            connection.send(list).await
+        };
+        futures::stream::once(listing).try_flatten().boxed()
+    }
+
     /// Carries a request to the store, and its response back.
     async fn send<T>(&self, request: impl Future<Output = Result<T>>) -> Result<T> {
+        self.bucket.state.lock().requests += 1;
         self.travel().await;
         let outage = self.outage();
         if outage == Some(StoreOutage::Refused) {
@@ -154,6 +208,9 @@ impl ObjectStore for Connection {
         }
         let put = async {
             self.bucket.check_unlocked(path).await?;
+            if let Some(versions) = &mut self.bucket.state.lock().versions {
+                versions.put(path);
+            }
             self.bucket.objects.put_opts(path, payload, options).await
         };
         self.send(put).await
@@ -174,6 +231,9 @@ impl ObjectStore for Connection {
             async move {
                 let delete = async {
                     connection.bucket.check_unlocked(&path).await?;
+                    if let Some(versions) = &mut connection.bucket.state.lock().versions {
+                        versions.delete(&path);
+                    }
                     connection.bucket.objects.delete(&path).await
                 };
                 connection.send(delete).await.map(|()| path)
@@ -183,11 +243,11 @@ impl ObjectStore for Connection {
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
-        let connection = self.clone();
-        let prefix = prefix.cloned();
-        let listing =
-            async move { connection.send(async { Ok(connection.bucket.objects.list(prefix.as_ref())) }).await };
-        futures::stream::once(listing).try_flatten().boxed()
+        self.list_after(prefix, None)
+    }
+
+    fn list_with_offset(&self, prefix: Option<&Path>, offset: &Path) -> BoxStream<'static, Result<ObjectMeta>> {
+        self.list_after(prefix, Some(offset))
     }
 
     async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {

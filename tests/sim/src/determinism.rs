@@ -5,6 +5,7 @@
 //! runs in its own process. [`TraceHash`] checks that two runs were identical.
 #![allow(unsafe_code)]
 
+use std::cell::Cell;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 /// Generator state. While it is 0, no seed is set and the overrides forward to the kernel.
@@ -21,7 +22,20 @@ static CLOCK: AtomicU64 = AtomicU64::new(0);
 
 /// Sets the time that `clock_gettime` reports.
 pub fn set_clock(now: std::time::Duration) {
-    CLOCK.store(u64::try_from(now.as_nanos()).unwrap_or(u64::MAX), Ordering::SeqCst);
+    let nanos = u64::try_from(now.as_nanos()).unwrap_or(u64::MAX);
+    CLOCK.store(nanos, Ordering::SeqCst);
+    THREAD_CLOCK.set(THREAD_CLOCK.get().map(|_| nanos));
+}
+
+thread_local! {
+    /// World time in nanoseconds, if only this thread simulates it.
+    static THREAD_CLOCK: Cell<Option<u64>> = const { Cell::new(None) };
+}
+
+/// Makes the clocks follow [`set_clock`] on this thread alone, for a script that shares its process with others.
+#[cfg(test)]
+pub(crate) fn simulate_thread_clock() {
+    THREAD_CLOCK.set(Some(0));
 }
 
 /// How far the wall clock of the machine that is running has been stepped, in nanoseconds.
@@ -72,14 +86,15 @@ const SECOND_NANOS: u64 = 1_000_000_000;
 /// `out` must be writable.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, out: *mut libc::timespec) -> libc::c_int {
-    if STATE.load(Ordering::SeqCst) == 0 {
+    let (now, wall_offset) = match THREAD_CLOCK.get() {
+        Some(now) => (now, 0),
+        None if STATE.load(Ordering::SeqCst) != 0 => (CLOCK.load(Ordering::SeqCst), WALL_OFFSET.load(Ordering::SeqCst)),
         // SAFETY: the caller upholds the system call's contract.
-        return unsafe { libc::syscall(libc::SYS_clock_gettime, clock, out) as libc::c_int };
-    }
-    let now = CLOCK.load(Ordering::SeqCst);
+        None => return unsafe { libc::syscall(libc::SYS_clock_gettime, clock, out) as libc::c_int },
+    };
     let is_wall = matches!(clock, libc::CLOCK_REALTIME | libc::CLOCK_REALTIME_COARSE);
     let start = if is_wall {
-        (WALL_START_SECONDS * SECOND_NANOS).saturating_add_signed(WALL_OFFSET.load(Ordering::SeqCst))
+        (WALL_START_SECONDS * SECOND_NANOS).saturating_add_signed(wall_offset)
     } else {
         UPTIME_START_SECONDS * SECOND_NANOS
     };

@@ -30,6 +30,7 @@ mod replacement;
 #[cfg(test)]
 mod scenarios;
 pub mod timeline;
+mod versions;
 mod workers;
 mod world;
 

@@ -3,6 +3,7 @@
 use super::{SETTLE, config, incompressible};
 use crate::bucket::Bucket;
 use crate::cluster::{Cluster, replica_files};
+use crate::determinism::simulate_thread_clock;
 use crate::machine::paused_runtime;
 use crate::plan::StoreOutage;
 use crate::random::Random;
@@ -23,8 +24,18 @@ fn start_members(
     archive_log_bytes: u64,
     configure: impl Fn(&mut BackupOptions),
 ) -> (Cluster, Arc<Bucket>) {
-    let mut cluster = Cluster::new(size, config, 1);
     let bucket = Bucket::new(Random::new(1));
+    (start_with(&bucket, size, config, archive_log_bytes, configure), bucket)
+}
+
+pub(super) fn start_with(
+    bucket: &Arc<Bucket>,
+    size: usize,
+    config: Config,
+    archive_log_bytes: u64,
+    configure: impl Fn(&mut BackupOptions),
+) -> Cluster {
+    let mut cluster = Cluster::new(size, config, 1);
     for member in 0..size {
         let location = bucket.connect(member);
         let mut options = BackupOptions::new(location.url().clone());
@@ -34,7 +45,7 @@ fn start_members(
         cluster.boot(member);
     }
     (0..size).for_each(|member| cluster.wait_ready(member));
-    (cluster, bucket)
+    cluster
 }
 
 async fn create_keyspace(node: &Node, name: &str) {
@@ -172,16 +183,20 @@ fn write_for_a_second(cluster: &mut Cluster) {
 
 #[test]
 fn a_write_once_bucket_causes_no_error_and_is_tidied_when_its_locks_end() {
+    simulate_thread_clock();
     let (mut cluster, bucket) = start(config(), 1 << 20, Duration::from_secs(4));
     bucket.set_write_once(true);
     for name in ["a", "b", "c", "d", "e", "f"] {
         cluster.call(0, move |node| async move { create_keyspace(&node, name).await });
         (0..2).for_each(|_| write_for_a_second(&mut cluster));
     }
-    let versions = bucket.count("/catalog/");
+    let versions_and_bases = || (bucket.count("/catalog/"), bucket.count("/base/"));
+    let (versions, bases) = versions_and_bases();
     (0..7).for_each(|_| write_for_a_second(&mut cluster));
     assert_eq!(backup_errors(&mut cluster), "");
-    assert_eq!(bucket.count("/catalog/"), versions);
+    // Each base renews the catalog, perhaps also the last one before the count.
+    let (new_versions, new_bases) = versions_and_bases();
+    assert!(new_versions - versions <= new_bases - bases + 1, "{versions} versions became {new_versions}");
     let timelines = paused_runtime().block_on(Archive::open_at(bucket.copy(), None)).unwrap().timelines();
     assert_eq!((timelines.len(), &timelines[0].problems), (1, &Vec::new()));
     assert!(timelines[0].keyspaces.iter().all(|it| it.windows.len() == 1), "{:?}", timelines[0].keyspaces);

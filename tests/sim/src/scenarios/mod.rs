@@ -2,12 +2,14 @@
 //!
 //! A seed's history changes with the code. Each script builds the failing state directly instead.
 
+mod aged_archive;
 mod autopilot;
 mod backup;
 mod deadlines;
 mod distance;
 mod encryption;
 mod fleet;
+mod heap;
 mod keyspaces;
 mod request_ids;
 mod snapshots;
