@@ -12,8 +12,8 @@ pub struct BackupOptions {
     pub url: BackupUrl,
     /// How far back a restore can go. Zero keeps everything.
     pub retention: Duration,
-    /// The longest time between base snapshots. A busy keyspace gets them sooner, so that a restore replays a limited
-    /// amount of log. At least one second.
+    /// The longest time between base snapshots of a keyspace that changes. A busy one gets them sooner, so that a restore
+    /// replays a limited amount of log, and an idle one after seven intervals. At least one second.
     pub base_interval: Duration,
 }
 

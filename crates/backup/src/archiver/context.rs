@@ -2,6 +2,7 @@
 
 use super::clock::RetentionClock;
 use super::expected::Expected;
+use super::poll::until;
 use super::status::StatusReader;
 use super::volume::LogSinceBase;
 use crate::Location;
@@ -14,7 +15,12 @@ use quorate_node::env::bulkhead;
 use quorate_node::{Error, Node};
 use std::collections::BTreeSet;
 use std::sync::atomic::AtomicBool;
+use std::time::Duration;
 use tokio::sync::Notify;
+use tokio::time::timeout;
+
+/// How long a leader waits for its quorum before a read fails.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The backup of one keyspace on this member.
 pub(super) struct Context {
@@ -87,6 +93,16 @@ impl Context {
     /// Whether this is the default keyspace, whose backup also covers the named ones.
     pub(super) fn is_cluster(&self) -> bool {
         self.node.keyspace_name() == quorate_node::DEFAULT_KEYSPACE
+    }
+
+    /// Waits until this replica has applied every committed entry.
+    ///
+    /// A leader that has lost its quorum first waits to regain it. Its reads would otherwise make the followers that it
+    /// still reaches report a leader, and `quorate recover` would refuse to run among them.
+    pub(super) async fn catch_up(&self) -> Result<()> {
+        let may_read = until(|| !self.node.leads() || self.node.has_leader());
+        timeout(QUORUM_TIMEOUT, may_read).await.map_err(|_| Error::NoLeader)?;
+        Ok(self.node.catch_up().await?)
     }
 
     /// Runs work that reads the disk or encrypts on a blocking thread.

@@ -255,7 +255,7 @@ fn is_archived(context: &Context, tail: &Tail) -> bool {
 /// applied entries must still be archived.
 pub(super) async fn confirmed_time_ms(context: &Context) -> u64 {
     let time_ms = now_ms();
-    if matches!(timeout(UPLOAD_INTERVAL, context.node.catch_up()).await, Ok(Ok(()))) { time_ms } else { 0 }
+    if matches!(timeout(UPLOAD_INTERVAL, context.catch_up()).await, Ok(Ok(()))) { time_ms } else { 0 }
 }
 
 async fn write_head(context: &Context, tail: &mut Tail, confirmed_ms: u64) -> Result<()> {

@@ -88,7 +88,7 @@ pub(super) async fn is_on_own_branch(context: &Context, timeline: TimelineId, or
         return Ok(true);
     }
     if origin.anchor_next > context.source.next_index() && context.node.leads() {
-        context.node.catch_up().await?;
+        context.catch_up().await?;
     }
     if origin.anchor_next > context.source.next_index() {
         return Ok(false);

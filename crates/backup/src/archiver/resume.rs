@@ -139,7 +139,7 @@ pub(super) async fn find_tail(context: &Context) -> Result<Tail> {
 pub(super) async fn find_break(context: &Context, segment: &Segment) -> Result<Option<Cause>> {
     let source = &context.source;
     // Everything in the archive is committed, so after this the member has applied all of it.
-    context.node.catch_up().await?;
+    context.catch_up().await?;
     let hash = context.hash_before(segment.next).await?;
     if hash == Some(segment.last_hash) && !has_forked_after(source, segment) {
         return Ok(None);

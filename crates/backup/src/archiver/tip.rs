@@ -58,7 +58,7 @@ pub(super) async fn find_foreign(context: &Context, segments: Vec<Segment>) -> R
 pub(super) async fn is_foreign(context: &Context, segment: &Segment) -> Result<bool> {
     if segment.next > context.source.next_index() {
         // This member may have been deposed without knowing it.
-        context.node.catch_up().await?;
+        context.catch_up().await?;
     }
     let is_ahead = segment.next > context.source.next_index();
     Ok(is_ahead || context.contradicts(segment.next, segment.last_hash).await?)

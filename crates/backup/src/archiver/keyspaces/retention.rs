@@ -54,7 +54,7 @@ async fn apply(context: &Context, timeline: TimelineId, cutoff_ms: u64) -> Resul
     let all_packs = Packs::list(location, timeline).await?;
 
     // After the listings, so that it has every keyspace that they mention and that still exists.
-    context.node.catch_up().await?;
+    context.catch_up().await?;
     let catalog = context.source.catalog()?;
     let current = catalog.iter().filter(|entry| entry.is_covered).map(|entry| entry.id);
     let first_kept = times::current_at(versions.found.iter().map(|(version, _)| version.time_ms), cutoff_ms, now_ms());
