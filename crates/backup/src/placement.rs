@@ -72,3 +72,26 @@ async fn read(
     let object = location.get_start(&name, bytes).await?.ok_or_else(missing)?;
     decode_settings(&unseal(&name, None, &object)?.concat()).ok_or_else(missing)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_core::ClusterId;
+
+    #[tokio::test]
+    async fn a_renewal_keeps_the_placement_and_leaves_two_objects() {
+        let dir = tempfile::tempdir().unwrap();
+        let location = Location::open(&format!("file://{}", dir.path().display()).parse().unwrap()).unwrap();
+        let timeline = TimelineId::new(ClusterId::new(1), 1, None);
+        let mut placement = KeyspaceSettings::default();
+        placement.zones = Some(Default::default());
+        placement.replicas = Some(5);
+        record(&location, timeline, &placement, 10).await.unwrap();
+        for time_ms in [20, 30, 40] {
+            renew(&location, timeline, time_ms).await.unwrap();
+        }
+        let stored = list::<Placement>(&location, timeline, None).await.unwrap();
+        assert_eq!(Vec::from_iter(stored.iter().map(|(name, _)| (name.number, name.time_ms))), [(1, 30), (1, 40)]);
+        assert_eq!(current(&location, timeline).await.unwrap(), Some(placement));
+    }
+}

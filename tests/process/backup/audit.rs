@@ -49,7 +49,7 @@ async fn a_keyspace_whose_catalog_is_lost_does_not_get_the_data_of_the_default_o
     let timeline = archive.path().join(archive.timelines()[0]["id"].as_str().unwrap());
     let other = Cluster::start(ClusterSpec::new(1)).await.unwrap();
     let cli = archive.cli(&other);
-    let restore = format!("keyspace restore a {}", archive.url());
+    let restore = format!("keyspace restore a {}", archive.url().replace(' ', "%20"));
 
     std::fs::remove_dir_all(timeline.join("keyspaces/catalog")).unwrap();
     std::fs::remove_dir_all(timeline.join("default/includes")).unwrap();

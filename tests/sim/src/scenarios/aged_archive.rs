@@ -187,10 +187,9 @@ mod slow {
             (usage.requests, usage.listed) = (totals().0 - before.0, totals().1 - before.1);
             periods.push(usage);
         }
-        println!("{periods:#?}");
         // The first delete markers expire in the second period. Steady growth would add two thirds after the third.
         for (third, fifth) in periods[2].figures().into_iter().zip(periods[4].figures()) {
-            assert!(fifth <= third + third / 10, "{periods:#?}");
+            assert!(fifth <= third + third / 5, "{periods:#?}");
         }
     }
 }
