@@ -37,7 +37,22 @@ pub(crate) async fn record(
         return Ok(());
     }
     let number = newest.map_or(1, |(newest, _)| newest.number.saturating_add(1));
-    let name = Placement { number, time_ms }.path(timeline);
+    put(location, timeline, Placement { number, time_ms }, placement).await
+}
+
+/// Uploads the current placement again, if there is one. The copy keeps its number, so it never hides a change.
+pub(crate) async fn renew(location: &Location, timeline: TimelineId, time_ms: u64) -> Result<()> {
+    let mut older = list::<Placement>(location, timeline, None).await?;
+    let Some((newest, bytes)) = older.pop() else { return Ok(()) };
+    let placement = read(location, timeline, (newest, bytes)).await?;
+    put(location, timeline, Placement { time_ms: time_ms.max(newest.time_ms + 1), ..newest }, &placement).await?;
+    // A restore may be about to read the one that was current until now.
+    location.discard(older.iter().map(|(old, _)| old.path(timeline)).collect()).await;
+    Ok(())
+}
+
+async fn put(location: &Location, timeline: TimelineId, name: Placement, placement: &KeyspaceSettings) -> Result<()> {
+    let name = name.path(timeline);
     location.put(&name, seal(&name, None, [encode_settings(placement)])?.into()).await
 }
 
@@ -56,4 +71,27 @@ async fn read(
     let missing = || BackupError::Missing(format!("{name} is missing or cannot be decoded"));
     let object = location.get_start(&name, bytes).await?.ok_or_else(missing)?;
     decode_settings(&unseal(&name, None, &object)?.concat()).ok_or_else(missing)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_core::ClusterId;
+
+    #[tokio::test]
+    async fn a_renewal_keeps_the_placement_and_leaves_two_objects() {
+        let dir = tempfile::tempdir().unwrap();
+        let location = Location::open(&format!("file://{}", dir.path().display()).parse().unwrap()).unwrap();
+        let timeline = TimelineId::new(ClusterId::new(1), 1, None);
+        let mut placement = KeyspaceSettings::default();
+        placement.zones = Some(Default::default());
+        placement.replicas = Some(5);
+        record(&location, timeline, &placement, 10).await.unwrap();
+        for time_ms in [20, 30, 40] {
+            renew(&location, timeline, time_ms).await.unwrap();
+        }
+        let stored = list::<Placement>(&location, timeline, None).await.unwrap();
+        assert_eq!(Vec::from_iter(stored.iter().map(|(name, _)| (name.number, name.time_ms))), [(1, 30), (1, 40)]);
+        assert_eq!(current(&location, timeline).await.unwrap(), Some(placement));
+    }
 }
