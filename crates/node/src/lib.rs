@@ -69,7 +69,7 @@ pub use api::{
     Node, NodeBuilder, QuotaUsage, RangeReader, RestoredKeyspace, Status, WithHeader, archive, kv,
 };
 pub use cluster::Member;
-pub use cluster::health::{MemberHealth, MemberState};
+pub use cluster::health::{HealthError, MemberHealth, MemberState};
 pub use common::config::{Config, EngineKind, FsyncObserver, InitialClusterState, REQUEST_BYTES_MAX};
 pub use common::error::Error;
 #[cfg(feature = "metrics")]

@@ -12,6 +12,9 @@ pub struct ResponseHeader {
     /// The member's Raft term at the time of the response.
     #[prost(uint64, tag = "4")]
     pub raft_term: u64,
+    /// The member that the responding member takes for the leader, or 0. New in etcd 3.8.
+    #[prost(uint64, tag = "5")]
+    pub leader_id: u64,
 }
 /// Reads a key or a range of keys.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

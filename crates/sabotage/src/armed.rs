@@ -1,6 +1,6 @@
 //! Process-wide state of an armed build: the enabled bug and the seeded failpoint generator.
 
-use crate::{Bug, Failpoint, Rare};
+use crate::{Bug, Failpoint};
 use core::sync::atomic::{AtomicU16, AtomicU32, AtomicU64, Ordering::Relaxed};
 
 /// The enabled bug's index in [`Bug::ALL`] plus one, or 0 for none.
@@ -38,37 +38,28 @@ pub fn seed_rare_paths(seed: u64) {
 }
 
 /// Forces `paths` to fire on every call, replacing the previously forced set.
-pub fn always(paths: &[Rare]) {
+pub fn always(paths: &[Failpoint]) {
     FIRED.store(0, Relaxed);
     FORCED.store(paths.iter().fold(0, |bits, path| bits | bit(*path)), Relaxed);
 }
 
 /// Whether `path` was forced by the last call to [`always`] and has fired since.
-pub fn has_taken(path: Rare) -> bool {
+pub fn has_taken(path: Failpoint) -> bool {
     FIRED.load(Relaxed) & bit(path) != 0
 }
 
-fn bit(path: Rare) -> u32 {
+fn bit(path: Failpoint) -> u32 {
     1 << path as u16
 }
 
 /// Whether the failpoint `path` fires on this call.
-pub fn rarely(path: Rare) -> bool {
+pub fn rarely(path: Failpoint) -> bool {
     if FORCED.load(Relaxed) & bit(path) != 0 {
         FIRED.fetch_or(bit(path), Relaxed);
         return true;
     }
-    fires_at_random(path as u16)
-}
-
-/// Whether `failpoint` fires on this call.
-pub fn fires(failpoint: Failpoint) -> bool {
-    fires_at_random(failpoint as u16)
-}
-
-fn fires_at_random(number: u16) -> bool {
     let seed = FAILPOINT_SEED.load(Relaxed);
-    let one_in = match mix(seed ^ u64::from(number)) % 4 {
+    let one_in = match mix(seed ^ path as u64) % 4 {
         0 if seed != 0 => 50,
         1 if seed != 0 => 4,
         _ => return false,

@@ -56,7 +56,6 @@ bugs! {
     AppendAckedEarly, "raft", "an entry is reported durable as soon as it is queued";
     VoteForgotten, "raft", "a vote is not persisted";
     VoteNotAwaited, "raft", "a vote is granted before it is durable";
-    LeaderRestored, "raft", "a restarted leader resumes leadership in its old term";
     LogDroppedAtSnapshot, "raft", "a snapshot purges the log up to the applied index, which may not be durable";
     LogPurgedTooFar, "raft", "the log is purged past the engine's durable index";
     ReadWithoutQuorum, "read index", "the leader serves a linearizable read without confirming its quorum";
@@ -142,12 +141,38 @@ bugs! {
     ClientUnknownIsNothing, "client", "the client reports a write with an unknown outcome as not applied";
     ClientWatchResumesLate, "client", "a resumed watch starts one revision late";
     ClientWatchRepeats, "client", "a resumed watch delivers its last revision again";
+    ReadTrustsAnyFollower, "read index",
+        "a follower's request confirms the leader, whatever its term and the number of voters";
+    ReadTrustsFormerLeader, "read index",
+        "a member that no longer leads gives a follower its commit index as the read index";
+    ReadIgnoresAnnounced, "read index", "the read index omits the entries that a follower may commit before the leader";
+    AnnouncedBeforeDurable, "raft", "the leader lets a follower commit an entry that is not on the leader's disk yet";
+    ReadAtQuiescedIndex, "quiescence", "a woken leader keeps serving reads at the index at which it quiesced";
+    RollbackUnnoticed, "recovery", "a member that returns with an old copy of its disk takes part as usual";
+    ForceDropsHolders, "recovery",
+        "`--force-new-cluster` removes the members that hold named keyspaces, and they discard them";
+    RecoveryDropsLog, "recovery", "a recovery keeps only the entries that the survivor's engine has";
+    MovedHolderRemoved, "autopilot",
+        "autopilot removes a member that still holds replicas, and the member discards them";
+    CatalogOnlyPromoted, "autopilot", "a learner is promoted without the default keyspace's data";
+    ZonesIgnored, "placement", "replicas are placed outside their keyspace's zones";
+    ReleasedWhileVoting, "placement",
+        "a replica is deleted as soon as it should leave, before its successor has the data";
+    LostReplicaKept, "placement", "a lost or corrupt replica is never replaced";
+    ReleasedFilesKept, "placement", "a member keeps the files of a replica that has moved away";
+    ReplicaNotEncrypted, "encryption", "the engines of named keyspaces are not encrypted";
+    BackupSegmentAssumed, "backup", "a failed upload of the default keyspace's log counts as archived";
+    BackupPackAssumed, "backup", "a failed upload of the named keyspaces' logs counts as archived";
+    BackupExpiresTooMuch, "backup", "retention deletes segments that the oldest base needs";
+    BackupLogNotEncrypted, "backup", "the log of an encrypted cluster is archived as plaintext";
+    RestoreOvershoots, "backup", "a restore to a time includes later writes from the same segment";
+    RestoreStopsEarly, "backup", "a restore to a time omits the segment that reaches it";
 }
 
 /// A failpoint: a code path that is rare in production but correct to take at any time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u16)]
-pub enum Rare {
+pub enum Failpoint {
     /// Limits a proposal batch to one command.
     SmallBatch,
     /// Limits a write-back to one log entry.
@@ -176,17 +201,8 @@ pub enum Rare {
     FlushBeforeCheckpoint,
     /// Flushes the engine as soon as compaction has removed its last record.
     FlushAfterCompaction,
-}
-
-/// Further failpoints. [`Rare`] was released as an exhaustive enum, so it cannot grow.
-///
-/// The two enums share one numbering.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(u16)]
-#[non_exhaustive]
-pub enum Failpoint {
     /// Leaves the reply to a transaction for its caller to build.
-    DeferredReply = Rare::FlushAfterCompaction as u16 + 1,
+    DeferredReply,
     /// Quiesces a group without waiting for it to be idle.
     EarlyQuiescence,
     /// Makes the reconciler skip a round, as it does with many keyspaces.

@@ -14,8 +14,8 @@ mod armed;
 mod bugs;
 
 #[cfg(feature = "armed")]
-pub use armed::{always, choose, fires, has_taken, on, rarely, seed_rare_paths};
-pub use bugs::{Bug, Failpoint, Rare};
+pub use armed::{always, choose, has_taken, on, rarely, seed_rare_paths};
+pub use bugs::{Bug, Failpoint};
 
 /// Whether a bug is enabled. Always `false` without the `armed` feature.
 #[cfg(not(feature = "armed"))]
@@ -27,26 +27,19 @@ pub const fn on(_bug: Bug) -> bool {
 /// Whether a failpoint fires. Always `false` without the `armed` feature.
 #[cfg(not(feature = "armed"))]
 #[inline(always)]
-pub const fn rarely(_path: Rare) -> bool {
-    false
-}
-
-/// Whether a [`Failpoint`] fires. Always `false` without the `armed` feature.
-#[cfg(not(feature = "armed"))]
-#[inline(always)]
-pub const fn fires(_failpoint: Failpoint) -> bool {
+pub const fn rarely(_path: Failpoint) -> bool {
     false
 }
 
 /// Forces failpoints to fire. Does nothing without the `armed` feature.
 #[cfg(not(feature = "armed"))]
 #[inline(always)]
-pub const fn always(_paths: &[Rare]) {}
+pub const fn always(_paths: &[Failpoint]) {}
 
 /// Whether a failpoint forced by [`always`] has fired. Always `false` without the `armed` feature.
 #[cfg(not(feature = "armed"))]
 #[inline(always)]
-pub const fn has_taken(_path: Rare) -> bool {
+pub const fn has_taken(_path: Failpoint) -> bool {
     false
 }
 
@@ -61,10 +54,7 @@ macro_rules! sabotage {
 /// Whether a failpoint fires on this call: `if segment_is_full || rarely!(WalRoll) { .. }`.
 #[macro_export]
 macro_rules! rarely {
-    (Failpoint::$failpoint:ident) => {
-        $crate::fires($crate::Failpoint::$failpoint)
-    };
     ($path:ident) => {
-        $crate::rarely($crate::Rare::$path)
+        $crate::rarely($crate::Failpoint::$path)
     };
 }

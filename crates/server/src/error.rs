@@ -2,6 +2,7 @@
 
 /// Why the server failed to start or stopped unexpectedly. `Display` gives the cause and, where possible, the fix.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum StartError {
     /// The arguments do not parse, or they request help or the version. clap provides the text and the exit code.
     #[error("{0}")]
@@ -22,7 +23,8 @@ pub enum StartError {
     /// The runtime or the signal handlers could not be set up.
     #[error("cannot set up the process: {0}")]
     Process(std::io::Error),
-    /// The node failed to start or stopped unexpectedly.
+    /// The node failed to start or stopped unexpectedly. A setting that does not fit the data directory or the cluster is
+    /// its [`InvalidConfig`](quorate_node::Error::InvalidConfig).
     #[error("{0}")]
     Node(quorate_node::Error),
 }

@@ -26,12 +26,13 @@ pub use config::flags::command;
 pub use config::{
     Access, Allowed, AuditOptions, AutoCompaction, CertificateSource, Discovery, DumpFormat, Endpoint, KeySources,
     Limits, LogFormat, LogOutput, Registry, Rotation, ServerConfig, ServerOptions, TlsConfig, TraceOptions, WhenFull,
-    dump, literal,
+    dump,
 };
 pub use error::StartError;
-pub use process::{Server, check, offline, panics, run, run_with_args};
+pub use process::{Server, check, offline, panics, run};
 #[doc(hidden)]
 pub use quorate_interop::kubernetes;
+pub use quorate_interop::literal;
 pub use quorate_node::env::make_new_files_private;
 pub use quorate_node::metrics::MetricsCollector;
 pub use quorate_node::{REQUEST_BYTES_MAX, prometheus};

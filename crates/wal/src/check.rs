@@ -67,7 +67,7 @@ pub struct WalCheck {
 /// Receives the entries and faults that [`check`] finds.
 pub trait CheckVisitor {
     /// Called for each entry with a valid checksum. Return `Err` to report its body as invalid.
-    fn entry(&mut self, group: u32, entry: LogEntry) -> Result<(), String>;
+    fn entry(&mut self, group: u32, entry: LogEntry) -> Result<(), Box<dyn std::error::Error>>;
     /// Called for each fault.
     fn fault(&mut self, fault: WalFault);
 }
@@ -268,7 +268,9 @@ impl LogCheck<'_> {
                     return Err(format!("group {group}: entry {index} does not follow the previous entry"));
                 }
                 let stored = LogEntry { term, index, body: Bytes::copy_from_slice(body) };
-                self.visitor.entry(group, body::decode(self.cipher, group, kind, stored)?)
+                self.visitor
+                    .entry(group, body::decode(self.cipher, group, kind, stored)?)
+                    .map_err(|error| error.to_string())
             }
             Kind::Truncate | Kind::Rewrite => {
                 state.next = state.next.min(index).max(state.first);

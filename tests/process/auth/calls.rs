@@ -26,7 +26,7 @@ use tonic::{Request, Status};
 use tonic_prost::ProstCodec;
 
 /// Fields that differ between servers: IDs, the Raft term, remaining TTLs and hashes.
-const MASKED_FIELDS: &[&str] = &["cluster_id: ", "member_id: ", "raft_term: ", " ttl: ", "hash: "];
+const MASKED_FIELDS: &[&str] = &["cluster_id: ", "member_id: ", "raft_term: ", "leader_id: ", " ttl: ", "hash: "];
 
 /// Request metadata.
 pub type Metadata = MetadataMap;

@@ -17,7 +17,7 @@ use quorate_endpoint::Patience;
 use quorate_node::env::{Accepted, BoxFuture, ByteStream, Env, Listener};
 use quorate_node::urls::{self, Address};
 use quorate_node::{Config, Node, NodeOptions, Restore, Restored};
-use quorate_server::{Endpoint, Server, ServerConfig, ServerOptions};
+use quorate_server::{Endpoint, Server, ServerConfig};
 use quorate_storage::engine::RedbEngine;
 use quorate_storage::testing::alter_values;
 use quorate_storage::{Engine, EngineConfig, EngineError, EngineKind, Store, StoreConfig};
@@ -250,7 +250,8 @@ impl Machine {
         *handle.inner.lock() = HandleState { jobs: Some(jobs), clock: Some(clock.clone()), ..HandleState::default() };
         let env = self.env(clock.clone());
         self.options.disable_compression ^= self.toggles_compression;
-        let start = Process::start(self.config.clone(), self.options.clone(), self.process_kind, env);
+        let start =
+            Process::start(Config { options: self.options.clone(), ..self.config.clone() }, self.process_kind, env);
         runtime.spawn(run_process(start, self.backup.clone(), handle, queue));
         self.boot = Some(Boot { runtime, clock });
         self.paused = None;
@@ -448,21 +449,13 @@ enum Process {
 }
 
 impl Process {
-    async fn start(
-        config: Config,
-        options: NodeOptions,
-        process_kind: ProcessKind,
-        env: Arc<SimEnv>,
-    ) -> Result<Process, String> {
+    async fn start(config: Config, process_kind: ProcessKind, env: Arc<SimEnv>) -> Result<Process, String> {
         match process_kind {
             ProcessKind::Node => {
-                Node::start_with(config, options, env).await.map(Process::Node).map_err(|error| error.to_string())
+                Node::start_in(config, env).await.map(Process::Node).map_err(|error| error.to_string())
             }
             ProcessKind::Server { request_bytes_max } => {
-                let mut server_options = ServerOptions::default();
-                server_options.node = options;
-                let server =
-                    Server::start_in_with(server_config(config, request_bytes_max)?, &server_options, env).await;
+                let server = Server::start_in(server_config(config, request_bytes_max)?, env).await;
                 server.map(|server| Process::Server(Box::new(server))).map_err(|error| error.to_string())
             }
         }

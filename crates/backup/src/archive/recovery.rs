@@ -14,7 +14,9 @@ use futures::future::BoxFuture;
 use quorate_core::{ClusterId, GroupId, Term};
 use quorate_crypto::Keyring;
 use quorate_node::DEFAULT_KEYSPACE;
-use quorate_node::archive::{ArchivedHistory, ArchivedKeyspace, ArchivedLog, BeginBase, EntryObserver, Replay};
+use quorate_node::archive::{
+    ArchiveError, ArchivedHistory, ArchivedKeyspace, ArchivedLog, BeginBase, EntryObserver, Replay,
+};
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
@@ -212,7 +214,7 @@ impl Log {
         &self,
         idle_seconds: &AtomicU32,
         read: impl Future<Output = Result<T>>,
-    ) -> std::result::Result<T, String> {
+    ) -> std::result::Result<T, ArchiveError> {
         let stalled = async {
             while idle_seconds.fetch_add(1, Ordering::Relaxed) < STALL_SECONDS {
                 tokio::time::sleep(Duration::from_secs(1)).await;
@@ -220,14 +222,14 @@ impl Log {
         };
         tokio::select! {
             biased;
-            outcome = read => outcome.map_err(|error| error.to_string()),
-            () = stalled => Err(format!("{} has stopped responding", self.replayer.location().url())),
+            outcome = read => Ok(outcome?),
+            () = stalled => Err(format!("{} has stopped responding", self.replayer.location().url()).into()),
         }
     }
 }
 
 impl ArchivedLog for Log {
-    fn end(&self) -> BoxFuture<'_, std::result::Result<(Option<Term>, u64), String>> {
+    fn end(&self) -> BoxFuture<'_, std::result::Result<(Option<Term>, u64), ArchiveError>> {
         Box::pin(async move {
             let idle_seconds = AtomicU32::new(0);
             let mut progress = |_: u64| idle_seconds.store(0, Ordering::Relaxed);
@@ -243,7 +245,7 @@ impl ArchivedLog for Log {
         &'a self,
         mut begin: Box<BeginBase<'a>>,
         mut observe: Box<EntryObserver<'a>>,
-    ) -> BoxFuture<'a, std::result::Result<Replay, String>> {
+    ) -> BoxFuture<'a, std::result::Result<Replay, ArchiveError>> {
         Box::pin(async move {
             let idle_seconds = AtomicU32::new(0);
             let mut progress = |bytes: u64| {

@@ -8,7 +8,9 @@ use crate::{Archive, BackupUrl, Target};
 use futures::future::BoxFuture;
 use quorate_core::GroupId;
 use quorate_endpoint::Backoff;
-use quorate_node::archive::{ArchiveReader, ArchivedHistory, ArchivedLog, Incarnation, Moment, PointError};
+use quorate_node::archive::{
+    ArchiveError, ArchiveReader, ArchivedHistory, ArchivedLog, Incarnation, Moment, PointError,
+};
 use quorate_node::env::bulkhead;
 use std::time::{Duration, UNIX_EPOCH};
 use tokio::time::{Instant, timeout};
@@ -19,19 +21,16 @@ const LISTING_TIMEOUT: Duration = Duration::from_secs(40);
 /// How long a read of the past waits for the latest writes to be archived.
 const LAG_TIMEOUT: Duration = Duration::from_secs(10);
 
-type Reply<'a, T> = BoxFuture<'a, std::result::Result<T, String>>;
+type Reply<'a, T> = BoxFuture<'a, std::result::Result<T, ArchiveError>>;
 
 impl Context {
     fn with_timeout<'a, T>(&'a self, work: impl Future<Output = Result<T>> + Send + 'a) -> Reply<'a, T> {
         let timed = async move {
             let silent = |_| format!("{} does not respond", self.location.url());
-            timeout(PROBE_TIMEOUT, self.location.directories())
-                .await
-                .map_err(silent)?
-                .map_err(|error| error.to_string())?;
-            timeout(LISTING_TIMEOUT, work).await.map_err(silent)?.map_err(|error| error.to_string())
+            timeout(PROBE_TIMEOUT, self.location.directories()).await.map_err(silent)??;
+            timeout(LISTING_TIMEOUT, work).await.map_err(silent)?.map_err(ArchiveError::from)
         };
-        Box::pin(async { bulkhead::run_async(timed).await.map_err(|panicked| panicked.to_string())? })
+        Box::pin(async { bulkhead::run_async(timed).await? })
     }
 
     async fn find_log(
@@ -67,14 +66,14 @@ impl Context {
 }
 
 impl ArchiveReader for Context {
-    fn check_url(&self, url: &str) -> std::result::Result<(), String> {
+    fn check_url(&self, url: &str) -> std::result::Result<(), ArchiveError> {
         let own = self.location.url();
         if url.parse::<BackupUrl>().map_err(|error| format!("--from: {error}"))? == *own {
             return Ok(());
         }
         Err(format!(
             "members read only from their own --backup-url, which is {own}; to restore another, use `quorate backup restore`"
-        ))
+        ).into())
     }
 
     fn own_history(&self) -> Reply<'_, ArchivedHistory> {

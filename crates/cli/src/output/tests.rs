@@ -8,7 +8,7 @@ use quorate_proto::mvccpb::{Event, KeyValue};
 use super::*;
 
 fn header() -> Option<ResponseHeader> {
-    Some(ResponseHeader { cluster_id: 0xdc50_b8da_ae93_b3e0, member_id: 0xc8, revision: 7, raft_term: 2 })
+    Some(ResponseHeader { cluster_id: 0xdc50_b8da_ae93_b3e0, member_id: 0xc8, revision: 7, raft_term: 2, leader_id: 0 })
 }
 
 /// Membership responses have no revision.

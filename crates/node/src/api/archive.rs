@@ -25,8 +25,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 pub use crate::fleet::ClusterReplay;
 #[doc(hidden)]
 pub use crate::snapshot::archive_reader::{
-    ArchiveReader, ArchivedHistory, ArchivedKeyspace, ArchivedLog, BeginBase, EarlierCluster, EntryObserver,
-    Incarnation, Moment, PointError,
+    ArchiveError, ArchiveReader, ArchiveRefusal, ArchivedHistory, ArchivedKeyspace, ArchivedLog, BeginBase,
+    EarlierCluster, EntryObserver, Incarnation, Moment, PointError,
 };
 pub use crate::snapshot::replay::{BaseComparison, BaseInstall, Replay};
 

@@ -33,7 +33,7 @@ impl Node {
             initial_cluster: Vec::new(),
             ..Config::default()
         };
-        NodeBuilder { config, options: NodeOptions::default(), autopilot: None, env: Arc::new(OsEnv::new()) }
+        NodeBuilder { config, autopilot: None, env: Arc::new(OsEnv::new()) }
     }
 }
 
@@ -55,7 +55,6 @@ impl Node {
 #[must_use]
 pub struct NodeBuilder {
     config: Config,
-    options: NodeOptions,
     autopilot: Option<Autopilot>,
     env: Arc<dyn Env>,
 }
@@ -100,7 +99,7 @@ impl NodeBuilder {
 
     /// Sets how much history to keep. Without a retention, the database grows with every write.
     pub fn retention(mut self, retention: Retention) -> Self {
-        self.options.retention = Some(retention);
+        self.config.options.retention = Some(retention);
         self
     }
 
@@ -112,11 +111,8 @@ impl NodeBuilder {
 
     /// Sets optional features. Keeps an earlier [keyring](Self::encryption) or [retention](Self::retention) unless they
     /// have one.
-    pub fn options(mut self, options: NodeOptions) -> Self {
-        let encryption = options.encryption.clone().or(self.options.encryption);
-        let retention = options.retention.or(self.options.retention);
-        self.options = NodeOptions { encryption, retention, ..options };
-        self
+    pub fn options(self, options: NodeOptions) -> Self {
+        self.configure(|config| config.options = options)
     }
 
     /// Encrypts the data at rest. See [`NodeOptions::encryption`].
@@ -132,13 +128,13 @@ impl NodeBuilder {
     /// ```
     #[cfg(feature = "encryption")]
     pub fn encryption(mut self, keyring: Keyring) -> Self {
-        self.options.encryption = Some(keyring);
+        self.config.options.encryption = Some(keyring);
         self
     }
 
     /// Turns compression on or off. It is on by default. See [`NodeOptions::disable_compression`].
     pub fn compression(mut self, is_enabled: bool) -> Self {
-        self.options.disable_compression = !is_enabled;
+        self.config.options.disable_compression = !is_enabled;
         self
     }
 
@@ -148,9 +144,14 @@ impl NodeBuilder {
         self
     }
 
-    /// Changes any other setting.
+    /// Changes any other setting. Like [`options`](Self::options), it never removes a keyring or a retention, even if it
+    /// replaces the whole configuration.
     pub fn configure(mut self, change: impl FnOnce(&mut Config)) -> Self {
+        let NodeOptions { encryption, retention, .. } = self.config.options.clone();
         change(&mut self.config);
+        let options = &mut self.config.options;
+        options.encryption = options.encryption.take().or(encryption);
+        options.retention = options.retention.or(retention);
         self
     }
 
@@ -176,13 +177,13 @@ impl NodeBuilder {
     /// # Errors
     /// See [`Node::start`].
     pub async fn start(self) -> Result<Node, Error> {
-        let Self { mut config, mut options, autopilot, env } = self;
-        options.autopilot = autopilot.or(options.autopilot);
+        let Self { mut config, autopilot, env } = self;
+        config.options.autopilot = autopilot.or(config.options.autopilot);
         if config.initial_cluster.is_empty() {
             let urls = config.initial_advertise_peer_urls.iter();
             config.initial_cluster = urls.map(|url| (config.name.clone(), url.clone())).collect();
         }
-        let node = Node::start_with(config, options, env).await?;
+        let node = Node::start_in(config, env).await?;
         node.running().shut_down_on_failure();
         if let Err(error) = node.running().recovery.strangers.check_listed_members() {
             node.shutdown().await;
@@ -208,6 +209,14 @@ async fn adopt_peer_urls(node: &Node) -> Result<(), Error> {
 mod tests {
     use super::*;
     use quorate_proto::quorate_v1::KeyspaceSettings;
+
+    #[cfg(feature = "encryption")]
+    #[test]
+    fn replacing_the_configuration_keeps_the_keyring() {
+        let keyring = Keyring::new(quorate_crypto::MasterKey::new([7; 32]));
+        let builder = Node::builder("unused").encryption(keyring).configure(|config| *config = Config::default());
+        assert!(builder.config.options.encryption.is_some());
+    }
 
     #[tokio::test]
     async fn a_task_that_panics_stops_only_its_owner() {

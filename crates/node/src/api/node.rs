@@ -5,7 +5,6 @@ use crate::api::{Keyspace, WithHeader};
 use crate::cluster::membership;
 use crate::common::config::Config;
 use crate::common::error::Error;
-use crate::common::options::NodeOptions;
 use crate::common::settings::Settings;
 use crate::env::{Env, OsEnv, in_real_time};
 use crate::keyspace::Group;
@@ -38,9 +37,15 @@ impl Node {
     /// see [`Node::wait_ready`]. Needs a tokio runtime with timers. Raft, peer connections and the node's other tasks
     /// run on a separate runtime, so a busy caller cannot starve them.
     ///
+    /// With [autopilot](crate::Autopilot) and no data, it returns only once this member has joined or formed a cluster;
+    /// drop the future to give up.
+    ///
     /// # Errors
-    /// [`Error::Fatal`], with the cause and the fix: the directory is in use, corrupt or in another format; the engine
-    /// or cluster does not match; a port is in use; or the cluster rejects this member's identity.
+    /// - [`Error::InvalidConfig`]: a setting is invalid, or the directory has another engine.
+    /// - [`Error::Fatal`], with the cause and the fix: the directory is in use, corrupt or in another format; its key is
+    ///   missing or wrong; a port is in use; or the cluster rejects this member's identity.
+    /// - [`Error::Removed`]: the member was removed before it could rebuild itself. With autopilot, treat that as
+    ///   [`Node::should_rejoin`].
     pub async fn start(config: Config) -> Result<Self, Error> {
         Self::start_in(config, Arc::new(OsEnv::new())).await
     }
@@ -50,17 +55,7 @@ impl Node {
     /// # Errors
     /// As [`Node::start`].
     pub async fn start_in(config: Config, env: Arc<dyn Env>) -> Result<Self, Error> {
-        Self::start_with(config, NodeOptions::default(), env).await
-    }
-
-    /// As [`Node::start_in`], with optional features. With [autopilot](crate::Autopilot) and no data, it returns only
-    /// once this member has joined or formed a cluster; drop the future to give up.
-    ///
-    /// # Errors
-    /// As [`Node::start`]; [`Error::Removed`] if the member was removed before it could rebuild itself. With autopilot,
-    /// treat that as [`Node::should_rejoin`].
-    pub async fn start_with(config: Config, options: NodeOptions, env: Arc<dyn Env>) -> Result<Self, Error> {
-        let settings = Settings::new(config, options, env.authenticates_peers())?;
+        let settings = Settings::new(config, env.authenticates_peers())?;
         let running = lifecycle::start(Arc::new(settings), env).await?;
         super::forward::accept_calls(&running);
         let default = LocalKeyspace { replica: running.fleet.default.clone(), running, caller: Caller::System };
@@ -108,7 +103,7 @@ impl Node {
         WithHeader { header: self.header(), body }
     }
 
-    /// This member's [zone](NodeOptions::zone).
+    /// This member's [zone](crate::NodeOptions::zone).
     pub fn zone(&self) -> Option<&str> {
         self.running().config.options.zone.as_deref()
     }

@@ -7,6 +7,7 @@ use crate::api::{Keyspace, Node, QuotaUsage, TemporaryNode, WithHeader};
 use crate::common::error::Error;
 use crate::env::in_real_time;
 use crate::fleet::KeyspaceError;
+use crate::snapshot::archive_reader::ArchiveRefusal;
 use futures::future::BoxFuture;
 use quorate_client::store::provider::{HistoryPage, Outcome, Provider, Queue, Renewals, WatchFeed, error_from_status};
 use quorate_client::store::{self, AnyStore, Batch, Db, Event, EventKind, GrantedLease, PutResponse, Store, Watch};
@@ -53,7 +54,7 @@ impl TemporaryNode {
 impl From<Error> for store::Error {
     fn from(error: Error) -> Self {
         match error {
-            Error::Fatal(message) | Error::Removed(message) => {
+            Error::Fatal(message) | Error::InvalidConfig(message) | Error::Removed(message) => {
                 Self::Rejected { code: Code::FailedPrecondition, message }
             }
             other => error_from_status(&status(&other), true),
@@ -186,10 +187,11 @@ impl Provider for Embedded {
                 return local.archive_diff(request).await;
             }
             let reply = self.keyspace.forward(Kind::ArchiveDiff(request), Effect::Idempotent).await?.body;
-            Ok(reply.archive_diff.ok_or(reply.archive_refusal))
+            Ok(reply.archive_diff.ok_or(ArchiveRefusal(reply.archive_refusal)))
         });
         Box::pin(async {
-            read.await?.map_err(|message| store::Error::Rejected { code: Code::FailedPrecondition, message })
+            read.await?
+                .map_err(|ArchiveRefusal(message)| store::Error::Rejected { code: Code::FailedPrecondition, message })
         })
     }
 

@@ -4,6 +4,7 @@ use crate::cluster::membership;
 use crate::common::config::Config;
 use crate::common::error::Error;
 use crate::keyspace::{Group, Stall};
+use crate::peer::PeerError;
 use crate::released::peer::PeerSupport;
 use bytes::Bytes;
 use futures::future::join_all;
@@ -37,7 +38,20 @@ pub struct MemberHealth {
     /// Whether the member is a learner, which receives the log but does not vote.
     pub is_learner: bool,
     /// The state that the member reported, or the reason it could not be queried.
-    pub state: Result<MemberState, String>,
+    pub state: Result<MemberState, HealthError>,
+}
+
+/// Why a member could not be queried.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(transparent)]
+pub struct HealthError(QueryError);
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+enum QueryError {
+    #[error(transparent)]
+    Peer(PeerError),
+    #[error("unexpected response from member")]
+    UnexpectedResponse,
 }
 
 /// The state that a member reports.
@@ -138,14 +152,14 @@ pub(crate) async fn query_all(
             let request = PeerRequest::Status(request);
             match group.peers().call(member.id, group.state.keyspace_id.into(), request, TIMEOUT).await {
                 Ok(PeerResponse::Status(status)) => Ok(status),
-                Ok(_) => Err("unexpected response from member".into()),
-                Err(error) => Err(error.to_string()),
+                Ok(_) => Err(QueryError::UnexpectedResponse),
+                Err(error) => Err(QueryError::Peer(error)),
             }
         };
         let report = status.as_ref().ok().and_then(|status| {
             if status.report.is_empty() { status.activity.clone() } else { Some(status.report.clone()) }
         });
-        let state = status.map(state);
+        let state = status.map(state).map_err(HealthError);
         (MemberHealth { id: member.id, name: member.name, is_learner: member.is_learner, state }, report)
     });
     Ok(join_all(queries).await)

@@ -2,7 +2,9 @@
 
 use crate::common::config_error::ConfigError;
 use crate::common::error::Error;
+use crate::common::options::NodeOptions;
 use crate::common::start_stage::StartProgress;
+use crate::common::urls;
 pub use quorate_storage::EngineKind;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -42,7 +44,8 @@ impl std::fmt::Debug for FsyncObserver {
     }
 }
 
-/// Configuration of one node. `Config::default()` follows etcd's defaults.
+/// Configuration of one node. `Config::default()` follows etcd's defaults. It gains fields over time, so end a literal
+/// with `..Config::default()`.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// Human-readable name; must be in `initial_cluster`.
@@ -167,6 +170,8 @@ pub struct Config {
     pub flush_observer: Option<FsyncObserver>,
     /// Reports the current startup stage.
     pub start_progress: StartProgress,
+    /// Optional features, such as encryption, autopilot and retention.
+    pub options: NodeOptions,
 }
 
 impl Config {
@@ -185,8 +190,12 @@ impl Config {
         }
     }
 
-    /// Rejects values that a node cannot work with, and clamps those that stand for "no limit", such as `usize::MAX`.
-    pub(crate) fn normalized(mut self) -> Result<Self, Error> {
+    /// Validates the settings as a start would, without reading the data directory. `peers_authenticated` is
+    /// [`Env::authenticates_peers`](crate::env::Env::authenticates_peers).
+    ///
+    /// # Errors
+    /// [`Error::InvalidConfig`], naming the flag at fault.
+    pub fn check(&self, peers_authenticated: bool) -> Result<(), Error> {
         for (name, value, min) in [
             ("waiting_max", self.waiting_max, 1),
             ("heavy_max", self.heavy_max, 1),
@@ -198,6 +207,21 @@ impl Config {
                 return Err(ConfigError::TooSmall { name, min }.into());
             }
         }
+        for url in self.listen_peer_urls.iter().chain(&self.initial_advertise_peer_urls) {
+            urls::parse(url).map_err(ConfigError::PeerUrl)?;
+        }
+        let (election, heartbeat) = (self.election_timeout, self.heartbeat_interval);
+        if election < heartbeat.saturating_mul(5) {
+            return Err(ConfigError::ShortElection { election, heartbeat }.into());
+        }
+        if !self.engine.is_available() {
+            return Err(ConfigError::MissingFeature(self.engine.name()).into());
+        }
+        Ok(self.options.check(self, peers_authenticated)?)
+    }
+
+    /// Clamps the values that stand for "no limit", such as `usize::MAX`.
+    pub(crate) fn clamped(mut self) -> Self {
         self.request_bytes_max = self.request_bytes_max.min(REQUEST_BYTES_MAX);
         for limit in [
             &mut self.engine_cache_bytes,
@@ -225,7 +249,7 @@ impl Config {
         ] {
             *duration = DURATION_MAX.min(*duration);
         }
-        Ok(self)
+        self
     }
 }
 
@@ -288,6 +312,7 @@ impl Default for Config {
             fsync_observer: None,
             flush_observer: None,
             start_progress: StartProgress::default(),
+            options: NodeOptions::default(),
         }
     }
 }
@@ -303,12 +328,11 @@ mod tests {
         for (config, name) in [
             (Config { waiting_max: 0, ..base.clone() }, "waiting_max"),
             (Config { tail_bytes_max: 0, ..base.clone() }, "--write-buffer-bytes"),
+            (Config { listen_peer_urls: vec!["htp://a:1".into()], ..base.clone() }, "htp://a:1"),
             (Config { inflight_bytes_max: 1, ..base.clone() }, "--max-proposal-bytes"),
         ] {
-            assert!(
-                crate::api::Node::start(config).await.is_err_and(|error| error.to_string().contains(name)),
-                "{name}"
-            );
+            let error = crate::api::Node::start(config).await.err();
+            assert!(matches!(&error, Some(Error::InvalidConfig(text)) if text.contains(name)), "{name}: {error:?}");
             assert!(!base.data_dir.exists());
         }
     }

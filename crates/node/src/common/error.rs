@@ -1,5 +1,6 @@
 //! The node's error type. A failure is a rejection (the client's fault; nothing changed), unavailability (retry; each
-//! variant documents whether the outcome is unknown), or fatal (disk failure or corruption; the node stops).
+//! variant documents whether the outcome is unknown), an invalid configuration (the node does not start), or fatal (disk
+//! failure or corruption; the node stops).
 
 use quorate_core::Rejection;
 use quorate_storage::StorageError;
@@ -8,6 +9,7 @@ use std::fmt::Display;
 
 /// Why a request failed. `Display` gives etcd's text where etcd has the error.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum Error {
     /// The state machine or a limit rejected the request. Nothing changed.
     #[error("{0}")]
@@ -105,13 +107,16 @@ pub enum Error {
     /// This member is not part of the cluster, so it stops. The message explains what to do.
     #[error("{0}")]
     Removed(String),
+    /// A setting is invalid, or does not fit the data directory or the cluster. The message names it.
+    #[error("{0}")]
+    InvalidConfig(String),
     /// The disk failed or data is corrupt, so the node stops serving. The message gives the location and the fix.
     #[error("{0}")]
     Fatal(String),
 }
 
 impl Error {
-    /// The conversion of the private error types. [`Error`] cannot gain variants, so it keeps only their message.
+    /// The conversion of the private error types. [`Error`] is `Clone` and `Eq`, so it keeps only their message.
     pub(crate) fn fatal(error: impl std::error::Error) -> Self {
         Self::Fatal(error.to_string())
     }
@@ -141,7 +146,7 @@ impl From<FatalError> for Error {
     }
 }
 
-/// The cause of an [`Error::Fatal`], with its source. [`Error`] is `Clone` and `Eq`, so it keeps only the message.
+/// The cause of an [`Error::Fatal`], with its source.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FatalError {
     #[error(transparent)]

@@ -63,6 +63,7 @@ pub(crate) fn to_code(error: &Error) -> u32 {
         | Error::NotCapable
         | Error::LeaderTransferTimeout
         | Error::Rebuild(_)
+        | Error::InvalidConfig(_)
         | Error::Fatal(_) => 0,
     }
 }

@@ -1,8 +1,7 @@
-//! Optional features of a node. They are separate from [`Config`], which cannot gain fields compatibly.
+//! Optional features of a node.
 
 use crate::common::config::Config;
 use crate::common::config_error::ConfigError;
-use crate::common::error::Error;
 use crate::common::urls;
 use quorate_crypto::Keyring;
 use std::fmt;
@@ -13,8 +12,7 @@ const ZONE_BYTES_MAX: usize = 128;
 /// The most URLs in a list that autopilot accepts.
 pub(crate) const URLS_MAX: usize = 32;
 
-/// Optional features, for [`Node::start_with`](crate::Node::start_with). The default enables only compression and
-/// early commit.
+/// Optional features, in [`Config::options`]. The default enables only compression and early commit.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct NodeOptions {
@@ -72,13 +70,13 @@ pub enum Retention {
 /// Settings for self-managing membership. Give every member the same ones.
 ///
 /// ```
-/// use quorate_node::{Autopilot, NodeOptions};
+/// use quorate_node::{Autopilot, Config};
 ///
 /// let mut autopilot = Autopilot::new(["http://quorate.internal:2380"]);
 /// autopilot.cluster_size = 5;
 /// autopilot.join_token = Some("a long random secret".into());
-/// let mut options = NodeOptions::default();
-/// options.autopilot = Some(autopilot);
+/// let mut config = Config::default();
+/// config.options.autopilot = Some(autopilot);
 /// ```
 #[derive(Clone)]
 #[non_exhaustive]
@@ -105,35 +103,32 @@ impl Autopilot {
         Self { join, cluster_size: 3, join_token: None, dead_member_timeout: Self::DEAD_MEMBER_TIMEOUT }
     }
 
-    fn check(&self, config: &Config, peers_authenticated: bool) -> Result<(), String> {
+    fn check(&self, config: &Config, peers_authenticated: bool) -> Result<(), ConfigError> {
         if !(1..=Self::CLUSTER_SIZE_MAX).contains(&self.cluster_size) {
-            return Err(format!("--cluster-size must be between 1 and {}", Self::CLUSTER_SIZE_MAX));
+            return Err(ConfigError::ClusterSize { max: Self::CLUSTER_SIZE_MAX });
         }
         if self.join_token.as_deref() == Some("") {
-            return Err("--join-token must not be empty".into());
+            return Err(ConfigError::EmptyJoinToken);
         }
         for (flag, list) in [("join", &self.join), ("initial-advertise-peer-urls", &config.initial_advertise_peer_urls)]
         {
             if !(1..=URLS_MAX).contains(&list.len()) {
-                return Err(format!("--{flag}: autopilot needs between 1 and {} URLs", URLS_MAX));
+                return Err(ConfigError::UrlCount { flag, max: URLS_MAX });
             }
             for url in list {
-                let endpoint = urls::parse(url).map_err(|error| format!("--{flag}: {error}"))?;
+                let endpoint = urls::parse(url).map_err(|source| ConfigError::Url { flag, source })?;
                 if let Some(reason) = endpoint.undialable_reason() {
-                    return Err(format!("--{flag}: {url} cannot be dialed: {reason}"));
+                    return Err(ConfigError::Undialable { flag, url: url.clone(), reason });
                 }
             }
         }
         if config.listen_peer_urls.is_empty() {
-            return Err("--join needs --listen-peer-urls".into());
+            return Err(ConfigError::JoinWithoutListener);
         }
         for url in &config.listen_peer_urls {
-            let endpoint = urls::parse(url)?;
+            let endpoint = urls::parse(url).map_err(ConfigError::PeerUrl)?;
             if !(endpoint.is_local() || self.join_token.is_some() || endpoint.is_tls() && peers_authenticated) {
-                return Err(format!(
-                    "--join: any host that reaches {url} could join the cluster; use peer mTLS (https and \
-                     --peer-trusted-ca-file), or set --join-token-file or --join-token"
-                ));
+                return Err(ConfigError::OpenToAnyHost { url: url.clone() });
             }
         }
         Ok(())
@@ -155,22 +150,17 @@ impl NodeOptions {
     /// The default of [`trash_retention`](Self::trash_retention).
     pub const TRASH_RETENTION: Duration = Duration::from_hours(24);
 
-    /// Validates the options as a start would. `peers_authenticated` is
-    /// [`Env::authenticates_peers`](crate::env::Env::authenticates_peers).
-    ///
-    /// # Errors
-    /// [`Error::Fatal`], naming the flag at fault.
-    pub fn check(&self, config: &Config, peers_authenticated: bool) -> Result<(), Error> {
+    pub(super) fn check(&self, config: &Config, peers_authenticated: bool) -> Result<(), ConfigError> {
         let is_valid = |zone: &str| (1..=ZONE_BYTES_MAX).contains(&zone.len()) && !zone.contains(char::is_control);
         if self.zone.as_deref().is_some_and(|zone| !is_valid(zone)) {
-            return Err(ConfigError::Zone { bytes_max: ZONE_BYTES_MAX }.into());
+            return Err(ConfigError::Zone { bytes_max: ZONE_BYTES_MAX });
         }
         if matches!(self.retention, Some(Retention::Period(Duration::ZERO) | Retention::Revisions(0))) {
-            return Err(ConfigError::ZeroRetention.into());
+            return Err(ConfigError::ZeroRetention);
         }
-        self.autopilot
-            .iter()
-            .try_for_each(|autopilot| autopilot.check(config, peers_authenticated))
-            .map_err(|reason| ConfigError::Autopilot(reason).into())
+        if self.encryption.is_some() && !cfg!(feature = "encryption") {
+            return Err(ConfigError::MissingFeature("encryption"));
+        }
+        self.autopilot.iter().try_for_each(|autopilot| autopilot.check(config, peers_authenticated))
     }
 }

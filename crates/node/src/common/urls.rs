@@ -3,7 +3,7 @@
 #[allow(deprecated)]
 pub use crate::released::names::{Place, place, why_not_listening};
 
-use quorate_endpoint::Endpoint;
+use quorate_endpoint::{Endpoint, ParseError};
 use std::path::PathBuf;
 
 /// Ample, since a host name has at most 253 characters and a socket path 108.
@@ -18,6 +18,21 @@ pub enum Address {
     Unix(PathBuf),
 }
 
+/// Why a peer URL is invalid.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum UrlError {
+    /// The URL has this many bytes, which is too many.
+    #[error("URL has {0} bytes; the limit is {URL_BYTES_MAX}")]
+    TooLong(usize),
+    /// This URL has white space or a control character.
+    #[error("{0:?}: a URL must not contain white space or control characters")]
+    WhiteSpace(String),
+    /// This URL does not parse.
+    #[error("{0}: {1}")]
+    Malformed(String, #[source] ParseError),
+}
+
 /// Whether a URL uses TLS.
 pub fn is_tls(url: &str) -> bool {
     Endpoint::parse_url(url).is_ok_and(|endpoint| endpoint.is_tls())
@@ -26,8 +41,8 @@ pub fn is_tls(url: &str) -> bool {
 /// Parses the address of a URL.
 ///
 /// # Errors
-/// A message that explains why the URL is invalid.
-pub fn address(url: &str) -> Result<Address, String> {
+/// If the URL is invalid.
+pub fn address(url: &str) -> Result<Address, UrlError> {
     Ok(match parse(url)? {
         tcp @ Endpoint::Tcp { .. } => Address::Tcp(tcp.address()),
         Endpoint::Unix { path, .. } => Address::Unix(path),
@@ -35,14 +50,14 @@ pub fn address(url: &str) -> Result<Address, String> {
 }
 
 /// Parses a peer URL. These are stored in small space-separated files, hence the extra limits.
-pub(crate) fn parse(url: &str) -> Result<Endpoint, String> {
+pub(crate) fn parse(url: &str) -> Result<Endpoint, UrlError> {
     if url.len() > URL_BYTES_MAX {
-        return Err(format!("URL has {} bytes; the limit is {URL_BYTES_MAX}", url.len()));
+        return Err(UrlError::TooLong(url.len()));
     }
     if url.contains(|c: char| c.is_whitespace() || c.is_control()) {
-        return Err(format!("{url:?}: a URL must not contain white space or control characters"));
+        return Err(UrlError::WhiteSpace(url.to_owned()));
     }
-    Endpoint::parse_url(url).map_err(|error| format!("{url}: {error}"))
+    Endpoint::parse_url(url).map_err(|error| UrlError::Malformed(url.to_owned(), error))
 }
 
 /// Formats a bind error, with a hint on how to fix it.

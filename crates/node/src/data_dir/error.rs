@@ -35,13 +35,6 @@ pub(crate) enum DataDirError {
          start the version of Quorate that wrote it"
     )]
     UnknownFormat { path: PathBuf, first: String },
-    #[error("initial cluster {initial_cluster} has duplicate url: give each member its own peer URL")]
-    DuplicatePeerUrl { initial_cluster: String },
-    #[error(
-        "couldn't find local name {name:?} in the initial cluster configuration: add {name}=<peer URL> to \
-         --initial-cluster"
-    )]
-    NameNotListed { name: String },
     #[error("{dir}: the write-ahead log is in use by another process: stop it, or give this member its own --wal-dir")]
     WalInUse { dir: PathBuf },
     #[error("{dir}: cannot use the directory of the write-ahead log: {source} (--wal-dir)")]

@@ -1,7 +1,8 @@
 //! The `IDENTITY` file, which binds a data directory to one member, and the derivation of member and cluster ids.
 
 use crate::common::config::{Config, EngineKind};
-use crate::common::error::{Context, Error};
+use crate::common::config_error::ConfigError;
+use crate::common::error::Error;
 use crate::data_dir::error::DataDirError;
 use crate::data_dir::text_file::{read_text, verify_checksum, with_checksum, write_text};
 use crate::env::Env;
@@ -143,10 +144,10 @@ pub(crate) fn configured_members(config: &Config) -> Result<ConfiguredMembers, E
     let mut by_name: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     let mut seen = BTreeSet::new();
     for (name, url) in &config.initial_cluster {
-        crate::common::urls::parse(url).context("--initial-cluster")?;
+        crate::common::urls::parse(url).map_err(|source| ConfigError::Url { flag: "initial-cluster", source })?;
         if !seen.insert(url) {
             let all: Vec<_> = config.initial_cluster.iter().map(|(name, url)| format!("{name}={url}")).collect();
-            return Err(DataDirError::DuplicatePeerUrl { initial_cluster: all.join(",") }.into());
+            return Err(ConfigError::DuplicatePeerUrl { initial_cluster: all.join(",") }.into());
         }
         by_name.entry(name).or_default().push(url.clone());
     }
@@ -164,7 +165,7 @@ pub(crate) fn local_member(config: &Config, members: &ConfiguredMembers) -> Resu
         .iter()
         .find(|(_, (name, _))| *name == config.name)
         .map(|(id, _)| *id)
-        .ok_or_else(|| DataDirError::NameNotListed { name: config.name.clone() }.into())
+        .ok_or_else(|| ConfigError::NameNotListed { name: config.name.clone() }.into())
 }
 
 pub(crate) fn new_identity(

@@ -109,7 +109,7 @@ async fn admit(fleet: &Fleet, request: &UploadBegin) -> Result<Admitted, Keyspac
     request.undeletes.map_or(Ok(()), |id| check_undeletable(&catalog, id))?;
     // An undelete does not wait for a member that the keyspace could have served without.
     if request.undeletes.is_none() || founders.len() <= settings::replicas_wanted(&record) / 2 {
-        placement::check(&record, &catalog, &survey).map_err(KeyspaceError::Placement)?;
+        placement::check(&record, &catalog, &survey)?;
     }
     Ok(Admitted { record, catalog, survey, founders })
 }

@@ -2,7 +2,7 @@
 //! replicas. Reports every fault with its location and changes nothing.
 
 use crate::common::config::EngineKind;
-use crate::common::error::Error;
+use crate::common::error::{Context, Error};
 use crate::data_dir::encryption::{Ciphers, with_ciphers};
 use crate::data_dir::identity::{self, IDENTITY_FILE};
 use crate::data_dir::lock::lock_if_used;
@@ -297,9 +297,9 @@ struct LogVisitor<'a> {
 }
 
 impl CheckVisitor for LogVisitor<'_> {
-    fn entry(&mut self, group: u32, entry: LogEntry) -> Result<(), String> {
+    fn entry(&mut self, group: u32, entry: LogEntry) -> Result<(), Box<dyn std::error::Error>> {
         let index = entry.index;
-        check_entry(entry.term, index, entry.body).map_err(|error| format!("group {group}: entry {index}: {error}"))
+        Ok(check_entry(entry.term, index, entry.body).context(format_args!("group {group}: entry {index}"))?)
     }
 
     fn fault(&mut self, fault: WalFault) {

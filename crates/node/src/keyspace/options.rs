@@ -1,7 +1,6 @@
 //! Derives the options of a Raft group and of its maintenance from the configuration.
 
 use crate::common::config::Config;
-use crate::common::options::NodeOptions;
 use crate::env::Env;
 use crate::keyspace::purge::LogRetention;
 use crate::keyspace::watch::WatchOptions;
@@ -19,12 +18,7 @@ const IDLE_FLUSH_DELAY: Duration = Duration::from_secs(1);
 /// Write-back starts once the write buffer holds this fraction of its limit: 1 MiB of 32.
 const WRITE_BACK_FRACTION: usize = 32;
 
-pub(crate) fn group_options(
-    config: &Config,
-    node: &NodeOptions,
-    env: &Arc<dyn Env>,
-    resources: &Resources,
-) -> GroupOptions {
+pub(crate) fn group_options(config: &Config, env: &Arc<dyn Env>, resources: &Resources) -> GroupOptions {
     let jitter = env.clone();
     GroupOptions {
         raft: RaftOptions {
@@ -54,7 +48,7 @@ pub(crate) fn group_options(
         },
         // As in etcd, add up to 10% so that streams do not all send progress notifications at once.
         watch_jitter: Arc::new(move |interval| interval.mul_f64((jitter.random_u64() % 100) as f64 / 1000.0)),
-        early_commit: !node.disable_early_commit,
+        early_commit: !config.options.disable_early_commit,
         cluster_store: None,
         share: resources.fair_share.clone(),
     }

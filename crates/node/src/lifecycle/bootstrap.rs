@@ -45,7 +45,7 @@ pub(crate) async fn identity(
     let disk = env.disk();
     if let Some(identity) = stored_identity(&config.data_dir, env)? {
         if identity.engine != config.engine {
-            return Err(StartError::WrongEngine {
+            return Err(ConfigError::WrongEngine {
                 dir: config.data_dir.clone(),
                 stored: identity.engine.name(),
                 configured: config.engine.name(),
@@ -154,7 +154,7 @@ async fn join(config: &Settings, env: &dyn Env) -> Result<DataIdentity, Error> {
     let others: Vec<String> =
         config.initial_cluster.iter().filter(|(name, _)| *name != config.name).map(|(_, url)| url.clone()).collect();
     if others.is_empty() {
-        return Err(StartError::NoMemberToJoin.into());
+        return Err(ConfigError::NoMemberToJoin.into());
     }
     let query = async |url| Peers::cluster_info(env, &[url], true, JOIN_REQUEST_TIMEOUT).await;
     let info = fetch_cluster_info(&others, query).await?;

@@ -8,11 +8,6 @@ use std::path::PathBuf;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum StartError {
     #[error(
-        "{dir}: the data directory was created with --storage-engine {stored}, not {configured}: start it with that \
-         engine (to change engines, remove the member, delete its data directory, and add it again)"
-    )]
-    WrongEngine { dir: PathBuf, stored: &'static str, configured: &'static str },
-    #[error(
         "{dir}: the write-ahead log is missing, and entries stored only there are lost: check --wal-dir, restore the \
          directory, or remove the member (`quorate member remove`), add it again (`quorate member add`), and start it \
          with an empty data directory and --initial-cluster-state existing"
@@ -35,11 +30,6 @@ pub(crate) enum StartError {
          migration command"
     )]
     EtcdDirectory { dir: PathBuf },
-    #[error(
-        "--initial-cluster-state existing: --initial-cluster names no other member to join through: use the value \
-         that `quorate member add` printed"
-    )]
-    NoMemberToJoin,
     #[error(
         "the cluster has no member with the peer URLs {urls}: add it first (`quorate member add {name} \
          --peer-urls={urls}`)"

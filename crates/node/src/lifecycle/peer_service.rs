@@ -16,7 +16,7 @@ use crate::fleet::Fleet;
 use crate::integrity::corruption;
 use crate::integrity::rebuild::{Outgoing, PullServer, RebuildPermit};
 use crate::keyspace::Group;
-use crate::peer::error::ProtocolError;
+use crate::peer::error::{AppendFailure, ProtocolError};
 use crate::peer::{Compression, PROTOCOL_VERSION, PeerService, Traffic, Witness, no_replica};
 use crate::raft::{Hold, ProposeError};
 use crate::recovery::keyspace_command::serve_keyspace_recovery;
@@ -186,7 +186,8 @@ impl Service {
             PeerRequest::Rebuild(request) => {
                 let rebuild_permit =
                     Box::pin(self.rebuild_permit.request(group, MemberId::new(request.member_id), &self.config)).await;
-                Ok(PeerResponse::Rebuild(pb::RebuildReply { refusal: rebuild_permit.err().unwrap_or_default() }))
+                let refusal = rebuild_permit.err().map(|denial| denial.to_string()).unwrap_or_default();
+                Ok(PeerResponse::Rebuild(pb::RebuildReply { refusal }))
             }
             PeerRequest::MemberChange(_)
             | PeerRequest::PullBegin(_)
@@ -324,7 +325,7 @@ impl PeerService for Service {
     fn appends(
         &self,
         group: Recipient,
-        reply: Box<dyn Fn(u64, Result<pb::AppendReply, String>) + Send>,
+        reply: Box<dyn Fn(u64, Result<pb::AppendReply, AppendFailure>) + Send>,
     ) -> Option<mpsc::Sender<(u64, pb::Append)>> {
         self.group(group).ok().filter(|group| !group.role().stopped).map(|group| group.raft.append_stream(reply))
     }

@@ -145,7 +145,6 @@ async fn start_once(
         cluster_id: identity.cluster_id,
         member,
         config: &config,
-        node_options: &config.options,
         cluster_store: None,
         env: &env,
         peers,

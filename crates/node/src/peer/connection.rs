@@ -4,7 +4,7 @@ use super::compression::CompressedFrames;
 use super::frame::{self, FrameReader};
 use super::log_throttle::LogThrottle;
 use super::round_trip::PROBE_INTERVAL;
-use super::witness::{Direction, Positions};
+use super::witness::{Direction, Positions, RolledBack};
 use super::{
     Identity, KnownDirectory, OnRejection, Outgoing, PeerError, PeerUrls, ResponseReceiver, Traffic, await_response,
     transfer_time,
@@ -173,7 +173,7 @@ async fn handshake(
     let (mut reader, write, reply) =
         env.patience().attempt(url, dial.connect_timeout, exchange).await.map_err(not_connected)?;
     let witness = dial.identity.witness.as_deref();
-    let rolled_back = |text: String| (PeerError::NotConnected(text), pb::Refusal::None);
+    let rolled_back = |error: RolledBack| (PeerError::NotConnected(error.to_string()), pb::Refusal::None);
     witness.map_or(Ok(()), |witness| witness.check_own(reply.known_mark)).map_err(rolled_back)?;
     if !reply.refusal.is_empty() {
         let reason = reply.reason();

@@ -1,7 +1,8 @@
-//! A peer sent something that does not fit the state of the exchange. The API reports it as [`Error::Fatal`].
+//! Failures of an exchange with a peer.
 
 use crate::common::error::Error;
 
+/// A peer sent something that does not fit the state of the exchange. The API reports it as [`Error::Fatal`].
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ProtocolError {
     #[error("unexpected response to a rebuild permit request")]
@@ -30,4 +31,17 @@ impl From<ProtocolError> for Error {
     fn from(error: ProtocolError) -> Self {
         Self::fatal(error)
     }
+}
+
+/// Why a follower has no reply to an append. The leader receives the message.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum AppendFailure {
+    #[error(transparent)]
+    Invalid(std::io::Error),
+    #[error(transparent)]
+    Raft(Box<dyn std::error::Error + Send + Sync>),
+    #[error("raft ended the append stream")]
+    StreamEnded,
+    #[error("an earlier append was rejected")]
+    EarlierRejected,
 }

@@ -1,6 +1,7 @@
 //! The peer server: performs the handshake, dispatches requests to the node and writes the responses.
 
 use super::compression::{CompressedFrames, Compression};
+use super::error::AppendFailure;
 use super::frame::{self, FrameReader};
 use super::log_throttle::LogThrottle;
 use super::witness::{Direction, Positions};
@@ -73,7 +74,7 @@ pub(crate) trait PeerService: Send + Sync + 'static {
     fn appends(
         &self,
         group: Recipient,
-        reply: Box<dyn Fn(u64, Result<pb::AppendReply, String>) + Send>,
+        reply: Box<dyn Fn(u64, Result<pb::AppendReply, AppendFailure>) + Send>,
     ) -> Option<mpsc::Sender<(u64, pb::Append)>>;
 
     /// Handles every request other than appends, snapshots and pulls.
@@ -309,7 +310,7 @@ fn exchange_marks(witness: &Witness, hello: &pb::Hello, reply: &mut pb::HelloRep
         .check_own(hello.known_mark)
         .and_then(|()| witness.check_peer(MemberId::new(hello.member_id), hello.mark, Direction::Accepted));
     checked.unwrap_or_else(|refusal| {
-        reply.refusal = refusal;
+        reply.refusal = refusal.to_string();
         Positions::default()
     })
 }
@@ -401,10 +402,10 @@ impl<S: PeerService> Session<S> {
     async fn append(&mut self, id: u64, group: Recipient, append: pb::Append) -> io::Result<()> {
         if self.appends.get(&group.get()).is_none_or(mpsc::Sender::is_closed) {
             let responses = self.responses.clone();
-            let reply = Box::new(move |id, result: Result<pb::AppendReply, String>| {
+            let reply = Box::new(move |id, result: Result<pb::AppendReply, AppendFailure>| {
                 let kind = match result {
                     Ok(reply) => PeerResponse::Append(reply),
-                    Err(text) => failure(&text),
+                    Err(error) => failure(&error.to_string()),
                 };
                 // The queue can hold a reply for every request in flight. If it is full the connection is stuck, and
                 // dropping the reply makes the peer time out and close it.

@@ -107,12 +107,12 @@ impl Witness {
     }
 
     /// Checks what a peer knows about this member. After a rollback, every handshake fails.
-    pub(super) fn check_own(&self, known: Option<DiskMark>) -> Result<(), String> {
+    pub(super) fn check_own(&self, known: Option<DiskMark>) -> Result<(), RolledBack> {
         if known.is_some_and(|known| is_rolled_back(&known, &self.own_mark())) {
             self.rollback.send_replace(known);
         }
         match *self.rollback.borrow() {
-            Some(_) => Err("this member's disk was restored from an old copy; it is about to rebuild itself".into()),
+            Some(_) => Err(RolledBack::ThisMember),
             None => Ok(()),
         }
     }
@@ -123,7 +123,7 @@ impl Witness {
         member: MemberId,
         mark: Option<DiskMark>,
         direction: Direction,
-    ) -> Result<Positions, String> {
+    ) -> Result<Positions, RolledBack> {
         let Some(mark) = mark else { return Ok(Positions::default()) };
         let mut members = self.seen.lock();
         if members.len() >= MEMBERS_MAX && !members.contains_key(&member) {
@@ -133,7 +133,7 @@ impl Witness {
         let is_this_run = |seen: &&Arc<Seen>| seen.first.run_id == mark.run_id;
         // A handshake may be older than what other connections have delivered, so only the peer can judge its own run.
         if runs.dialled.iter().any(|seen| !is_this_run(&seen) && is_rolled_back(&seen.mark(), &mark)) {
-            return Err(format!("the disk of member {member:x} was restored from an old copy"));
+            return Err(RolledBack::Peer(member));
         }
         let known = runs.dialled.iter().chain(&runs.caller).find(is_this_run).cloned();
         let seen = known.unwrap_or_else(|| Arc::new(Seen { first: mark, position: AtomicU64::new(mark.position) }));
@@ -143,6 +143,15 @@ impl Witness {
         }
         Ok(Positions(Some((self.wal_end.clone(), seen))))
     }
+}
+
+/// Whose rollback makes a handshake fail.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum RolledBack {
+    #[error("this member's disk was restored from an old copy; it is about to rebuild itself")]
+    ThisMember,
+    #[error("the disk of member {0:x} was restored from an old copy")]
+    Peer(MemberId),
 }
 
 #[cfg(test)]

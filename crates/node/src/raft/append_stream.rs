@@ -8,6 +8,7 @@ use super::lineage::Refusal;
 use super::state_machine::{ApplyHooks, StateMachine};
 use super::types::Types;
 use super::view::RaftView;
+use crate::peer::error::AppendFailure;
 use futures::StreamExt;
 use openraft::Raft;
 use openraft::raft::AppendError;
@@ -34,7 +35,7 @@ impl<H: ApplyHooks> AppendStream<H> {
     /// Runs until the returned sender is dropped, or Raft stops.
     pub fn spawn(
         self,
-        reply: impl Fn(u64, Result<pb::AppendReply, String>) + Send + 'static,
+        reply: impl Fn(u64, Result<pb::AppendReply, AppendFailure>) + Send + 'static,
     ) -> mpsc::Sender<(u64, pb::Append)> {
         let (sender, receiver) = mpsc::channel(QUEUED_MAX);
         let mut role = self.view.role.clone();
@@ -55,7 +56,7 @@ impl<H: ApplyHooks> AppendStream<H> {
 async fn run<H: ApplyHooks>(
     AppendStream { raft, view, early_commit, mut gate }: AppendStream<H>,
     mut requests: mpsc::Receiver<(u64, pb::Append)>,
-    reply: impl Fn(u64, Result<pb::AppendReply, String>) + Send + 'static,
+    reply: impl Fn(u64, Result<pb::AppendReply, AppendFailure>) + Send + 'static,
 ) {
     let metrics = raft.server_metrics();
     let mut check = AppendCheck::new(view.lineage.clone());
@@ -90,11 +91,11 @@ async fn run<H: ApplyHooks>(
                             break false;
                         }
                         Some(Err(fatal)) => {
-                            reply(id, Err(fatal.to_string()));
+                            reply(id, Err(AppendFailure::Raft(fatal.into())));
                             break true;
                         }
                         None => {
-                            reply(id, Err("raft ended the append stream".into()));
+                            reply(id, Err(AppendFailure::StreamEnded));
                             break false;
                         }
                     }
@@ -124,13 +125,13 @@ async fn run<H: ApplyHooks>(
                                 break false;
                             }
                         }
-                        Err(error) => reply(id, Err(error.to_string())),
+                        Err(error) => reply(id, Err(AppendFailure::Invalid(error))),
                     }
                 }
             }
         };
         for (id, _) in inflight {
-            reply(id, Err("an earlier append was rejected".into()));
+            reply(id, Err(AppendFailure::EarlierRejected));
         }
         if failed {
             return;
@@ -139,9 +140,13 @@ async fn run<H: ApplyHooks>(
 }
 
 /// An earlier version understands only an error.
-fn refusal_reply(append: &pb::Append, refusal: &Refusal) -> Result<pb::AppendReply, String> {
+fn refusal_reply(append: &pb::Append, refusal: &Refusal) -> Result<pb::AppendReply, AppendFailure> {
     let refused = pb::append_reply::Result::Refused(matches!(refusal, Refusal::OtherTimeline | Refusal::LostEntries));
-    if append.standing.is_some() { Ok(append_reply(refused)) } else { Err(refusal.to_string()) }
+    if append.standing.is_some() {
+        Ok(append_reply(refused))
+    } else {
+        Err(AppendFailure::Raft(refusal.to_string().into()))
+    }
 }
 
 fn append_reply(result: pb::append_reply::Result) -> pb::AppendReply {

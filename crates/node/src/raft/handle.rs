@@ -34,6 +34,7 @@ use crate::common::rare_path;
 use crate::common::supervisor::Supervisor;
 use crate::data_dir::storage::wal_completion;
 use crate::peer::Peers;
+use crate::peer::error::AppendFailure;
 use bytes::Bytes;
 use openraft::errors::{ClientWriteError, InitializeError, RaftError};
 use openraft::metrics::RaftMetrics;
@@ -300,7 +301,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
     /// Opens a stream for appends from a leader. Raft's replies are delivered in request order.
     pub(crate) fn append_stream(
         &self,
-        reply: impl Fn(u64, Result<pb::AppendReply, String>) + Send + 'static,
+        reply: impl Fn(u64, Result<pb::AppendReply, AppendFailure>) + Send + 'static,
     ) -> mpsc::Sender<(u64, pb::Append)> {
         let gate = Gate::new(self.store.clone(), self.view.log.clone(), self.view.id);
         let early_commit = self.early_commit.clone();

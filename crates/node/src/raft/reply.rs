@@ -68,7 +68,7 @@ impl<'a> ReplyBuilder<'a> {
         };
         let bounded = BoundedView::new(writer, &spend);
         let effects = quorate_core::apply(&bounded, caller, command);
-        if bounded.into_abort().is_none() && !rarely!(Failpoint::DeferredReply) {
+        if bounded.into_abort().is_none() && !rarely!(DeferredReply) {
             return effects.map(ready);
         }
         drop(effects);

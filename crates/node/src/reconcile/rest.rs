@@ -26,7 +26,7 @@ pub(super) struct Rest {
 impl Rest {
     /// Call it before the survey, so that a change during the round is noticed too.
     pub fn new(cluster: &Group, catalog: &Arc<Catalog>) -> Self {
-        let rounds = catalog.keyspaces().len() / KEYSPACES_PER_ROUND + usize::from(rarely!(Failpoint::LongerRest));
+        let rounds = catalog.keyspaces().len() / KEYSPACES_PER_ROUND + usize::from(rarely!(LongerRest));
         let membership = cluster.state.store.membership();
         Self { catalog: catalog.clone(), membership, rounds_left: rounds.min(ROUNDS_MAX) }
     }

@@ -6,7 +6,7 @@ use super::retention::AutoCompactor;
 use crate::common::config::Config;
 use crate::common::error::Error;
 use crate::common::ids::KeyspaceId;
-use crate::common::options::{NodeOptions, Retention};
+use crate::common::options::Retention;
 use crate::env::{BoxFuture, Env};
 use crate::integrity::corruption::{CorruptionChecks, HashRunner, Schedule};
 use crate::keyspace::{Group, Maintenance, Resources, group_options, inherit_alarm, maintenance_options, seek_relief};
@@ -27,7 +27,6 @@ pub(crate) struct Launch<'a> {
     pub member: MemberId,
     /// With this replica's directory and its share of the engines' caches.
     pub config: &'a Config,
-    pub node_options: &'a NodeOptions,
     /// The store of the default keyspace, unless this is its replica.
     pub cluster_store: Option<Arc<Store>>,
     pub env: &'a Arc<dyn Env>,
@@ -49,7 +48,7 @@ impl Launch<'_> {
         let id = self.log.id();
         let store = self.hashing.store().clone();
         store.share_cache(self.resources.record_cache.clone());
-        let mut options = group_options(self.config, self.node_options, self.env, &self.resources);
+        let mut options = group_options(self.config, self.env, &self.resources);
         options.cluster_store = self.cluster_store;
         options.raft.uses_pulses = self.keyspace_id.kind().uses_pulses();
         let group =
@@ -87,7 +86,7 @@ impl Launch<'_> {
         if self.has_run {
             replica.spawn("inherited alarm", inherit_alarm(group()));
         }
-        let member_retention = self.node_options.retention.unwrap_or(Retention::Forever);
+        let member_retention = self.config.options.retention.unwrap_or(Retention::Forever);
         let compactor = AutoCompactor { group: group(), settings: replica.settings.subscribe(), member_retention };
         replica.spawn("auto-compaction", compactor.run());
         let maintenance = replica.group.state.supervisor().supervise("maintenance", maintenance);

@@ -1,6 +1,6 @@
 //! How recoveries and reverts read the continuous backup. `quorate-backup` implements these traits.
 //!
-//! Errors are sentences for the operator. Every call fails by itself if the store does not respond.
+//! The messages of errors are for the operator. Every call fails by itself if the store does not respond.
 
 use super::replay::{BaseInstall, Replay};
 use crate::common::error::Error;
@@ -11,19 +11,27 @@ use std::collections::BTreeMap;
 
 pub(crate) const NO_BACKUP: &str = "the keyspace has no continuous backup";
 
+/// A failure of the archive. Its type belongs to `quorate-backup`, which depends on this crate.
+pub type ArchiveError = Box<dyn std::error::Error + Send + Sync>;
+
+/// Why a read of the past has no result. A tenant may see this reason.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct ArchiveRefusal(pub(crate) String);
+
 /// The archive that a member was configured with.
 pub trait ArchiveReader: Send + Sync {
     /// Fails unless `url` is this archive's.
-    fn check_url(&self, url: &str) -> Result<(), String>;
+    fn check_url(&self, url: &str) -> Result<(), ArchiveError>;
 
     /// The history that this member's cluster has been writing.
-    fn own_history(&self) -> BoxFuture<'_, Result<ArchivedHistory, String>>;
+    fn own_history(&self) -> BoxFuture<'_, Result<ArchivedHistory, ArchiveError>>;
 
     /// The history of another cluster, whose timeline starts with `prefix`. Fails if several could be meant.
-    fn earlier_history<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<ArchivedHistory, String>>;
+    fn earlier_history<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<ArchivedHistory, ArchiveError>>;
 
     /// The history that ends with exactly this timeline.
-    fn history<'a>(&'a self, timeline: &'a str) -> BoxFuture<'a, Result<ArchivedHistory, String>>;
+    fn history<'a>(&'a self, timeline: &'a str) -> BoxFuture<'a, Result<ArchivedHistory, ArchiveError>>;
 
     /// The log of one of this cluster's keyspaces, up to `moment`.
     fn log_until<'a>(
@@ -33,7 +41,7 @@ pub trait ArchiveReader: Send + Sync {
     ) -> BoxFuture<'a, Result<Box<dyn ArchivedLog>, PointError>>;
 
     /// Sets aside a timeline that has been restored, and its predecessors.
-    fn retire<'a>(&'a self, timeline: &'a str) -> BoxFuture<'a, Result<(), String>>;
+    fn retire<'a>(&'a self, timeline: &'a str) -> BoxFuture<'a, Result<(), ArchiveError>>;
 }
 
 /// Whether the archive holds an earlier cluster with this one's members.
@@ -77,7 +85,7 @@ pub enum PointError {
     /// A tenant may see this reason.
     Refused(String),
     /// This reason may name the store, so it is only for the log.
-    Unreadable(String),
+    Unreadable(ArchiveError),
 }
 
 /// The latest state of one cluster in an archive.
@@ -138,7 +146,7 @@ pub type EntryObserver<'a> = dyn FnMut(Term, u64, &Bytes) + Send + 'a;
 /// A base and the entries after it.
 pub trait ArchivedLog: Send + Sync {
     /// The term and the index of the last entry. The term is not known if there is only a base.
-    fn end(&self) -> BoxFuture<'_, Result<(Option<Term>, u64), String>>;
+    fn end(&self) -> BoxFuture<'_, Result<(Option<Term>, u64), ArchiveError>>;
 
     /// The bytes that a replay has read so far, and those that it needs in all.
     fn progress(&self) -> (u64, u64);
@@ -148,5 +156,5 @@ pub trait ArchivedLog: Send + Sync {
         &'a self,
         begin: Box<BeginBase<'a>>,
         observe: Box<EntryObserver<'a>>,
-    ) -> BoxFuture<'a, Result<Replay, String>>;
+    ) -> BoxFuture<'a, Result<Replay, ArchiveError>>;
 }

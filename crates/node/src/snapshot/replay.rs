@@ -56,7 +56,7 @@ impl BaseInstall {
     /// [claimed](crate::claim). With a keyring, the directory is encrypted.
     ///
     /// # Errors
-    /// [`Error::Fatal`]: the configuration or the header is invalid, or the disk fails.
+    /// [`Error::InvalidConfig`] for an invalid initial cluster; [`Error::Fatal`] if the header is invalid or the disk fails.
     pub fn new(config: &Config, keyring: Option<&Keyring>, env: Arc<dyn Env>, header: &[u8]) -> Result<Self, Error> {
         let members = configured_members(config)?;
         let member = local_member(config, &members)?;

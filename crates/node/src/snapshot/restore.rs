@@ -47,7 +47,7 @@ pub struct Restore {
     /// How many revisions to skip ahead of the snapshot. If nonzero, all earlier revisions count as compacted. See
     /// also [`bump_to`](crate::bump_to) and [`BUMP_AT_START`].
     pub revision_bump: u64,
-    /// The new member's name, directories, engine and initial cluster.
+    /// The new member's name, directories, engine, initial cluster and keyring.
     pub config: Config,
 }
 
@@ -94,8 +94,8 @@ pub fn claim(config: &Config, env: &dyn Env) -> Result<Box<dyn Send + Sync>, Err
 /// If it fails or is canceled, it leaves files without an identity, which the caller should remove.
 ///
 /// # Errors
-/// [`Error::Fatal`]: the file is corrupt (the message gives the offset), the configuration is invalid, or the disk
-/// fails.
+/// [`Error::InvalidConfig`] for an invalid initial cluster; [`Error::Fatal`] if the file is corrupt (the message gives
+/// the offset) or the disk fails.
 pub async fn restore(
     restore: &Restore,
     env: &Arc<dyn Env>,
@@ -129,6 +129,7 @@ pub async fn restore_as(
     mut progress: impl FnMut(u64, u64) + Send,
 ) -> Result<(Restored, RestorePurpose), Error> {
     let config = &restore.config;
+    let keyring = keyring.or(config.options.encryption.as_ref());
     check_etcd_database(env.disk().as_ref(), &restore.snapshot, None)?;
     let members = configured_members(config)?;
     let me = local_member(config, &members)?;
@@ -256,6 +257,8 @@ impl NewStore {
 
 /// Creates an empty store. With a `keyring`, it is encrypted under a new data key, which only [`finish`] saves.
 pub(crate) fn create_store(config: &Config, env: &dyn Env, keyring: Option<&Keyring>) -> Result<NewStore, Error> {
+    // A configuration that asks for encryption never gets a plaintext directory.
+    let keyring = keyring.or(config.options.encryption.as_ref());
     NewStore::create(config, env, keyring.map(Ciphers::generate).transpose()?)
 }
 

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use quorate_cli::output::print_line;
-use quorate_server::{StartError, print_exit_reason, run_with_args};
+use quorate_server::{ServerConfig, StartError, print_exit_reason};
 
 use super::config::environment;
 use crate::help;
@@ -12,7 +12,8 @@ use crate::help;
 /// Runs a member until it shuts down.
 pub fn run(arguments: Vec<String>) -> ExitCode {
     let wants_short_help = help::wants_short(&arguments);
-    match environment().and_then(|env| run_with_args(arguments.into_iter().map(OsString::from), env)) {
+    let config = environment().and_then(|env| ServerConfig::parse(arguments.into_iter().map(OsString::from), env));
+    match config.and_then(quorate_server::run) {
         Ok(()) => ExitCode::SUCCESS,
         Err(StartError::Usage(error)) if error.kind() == clap::error::ErrorKind::DisplayHelp && wants_short_help => {
             let _ = print_line(help::SERVER);

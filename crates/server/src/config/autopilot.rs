@@ -131,17 +131,17 @@ fn own_address(join: &[Endpoint]) -> Option<IpAddr> {
 
 #[cfg(test)]
 mod tests {
-    use crate::config::{ServerConfig, ServerOptions};
+    use crate::config::ServerConfig;
     use crate::error::StartError;
 
-    fn parse(args: &str) -> Result<(ServerConfig, ServerOptions), StartError> {
-        ServerOptions::parse(args.split_whitespace().map(Into::into), [])
+    fn parse(args: &str) -> Result<ServerConfig, StartError> {
+        ServerConfig::parse(args.split_whitespace().map(Into::into), [])
     }
 
     #[test]
     fn advertised_urls_follow_the_listeners() {
         let listen = "--listen-peer-urls=http://0.0.0.0:7 --listen-client-urls=http://127.0.0.5:8";
-        let (config, _) = parse(&format!("--join=http://127.0.0.1:7 --join-token=t {listen}")).unwrap();
+        let config = parse(&format!("--join=http://127.0.0.1:7 --join-token=t {listen}")).unwrap();
         assert_eq!(config.node.initial_advertise_peer_urls, ["http://127.0.0.1:7"]);
         assert_eq!(config.node.advertise_client_urls, ["http://127.0.0.5:8"]);
         assert_eq!(Some(config.node.name), super::host_name());
@@ -175,14 +175,9 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         for bytes in [&b"ab"[..], b"ab\n", b"\xef\xbb\xbfab\r\n", b"\xff\xfea\0b\0\r\0\n\0"] {
             std::fs::write(&file, bytes).unwrap();
-            let (_, options) =
+            let config =
                 parse(&format!("--join=http://127.0.0.1:1 --join-token-file={}", file.path().display())).unwrap();
-            assert_eq!(options.node.autopilot.unwrap().join_token.as_deref(), Some("ab"), "{bytes:?}");
+            assert_eq!(config.node.options.autopilot.unwrap().join_token.as_deref(), Some("ab"), "{bytes:?}");
         }
-    }
-
-    #[test]
-    fn a_config_without_options_never_drops_join() {
-        assert!(ServerConfig::parse(["--join=http://127.0.0.1:1".into()], []).is_err());
     }
 }

@@ -120,7 +120,6 @@ fn refusal(names: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ServerOptions;
     use quorate_crypto::{KeyId, MasterKey};
     use std::ffi::OsString;
 
@@ -131,8 +130,8 @@ mod tests {
         std::fs::write(&path, format!("name: a\n{file}")).unwrap();
         let args = args.iter().map(OsString::from).chain(["--config-file".into(), path.into()]);
         let env = env.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-        let (_, options) = ServerOptions::parse(args, env).map_err(|error| error.to_string())?;
-        Ok(options.node.encryption.map(|keyring| keyring.current_id()))
+        let config = ServerConfig::parse(args, env).map_err(|error| error.to_string())?;
+        Ok(config.node.options.encryption.map(|keyring| keyring.current_id()))
     }
 
     #[test]

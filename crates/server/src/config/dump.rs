@@ -1,7 +1,7 @@
 //! Implements `quorate config dump`, which prints the effective configuration and the source of each value. Secrets are
 //! masked.
 
-use super::ServerOptions;
+use super::ServerConfig;
 use super::file;
 use super::flags::{FLAGS, Flag, Kind, Status};
 use super::settings::Settings;
@@ -12,10 +12,6 @@ use std::fmt::Write;
 
 /// Printed instead of a secret.
 const MASK: &str = "********";
-
-/// Renamed options. The JSON output also lists them under their former names, which scripts may read.
-const FORMER_NAMES: [(&str, &str); 2] =
-    [("max-answer-bytes", "max-response-buffer-bytes"), ("tail-bytes-max", "write-buffer-bytes")];
 
 /// The output format of [`dump`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,7 +25,7 @@ pub enum DumpFormat {
 /// Renders the value and source of every option that has an effect.
 ///
 /// # Errors
-/// As [`ServerOptions::parse`]: an invalid configuration is not dumped.
+/// As [`ServerConfig::parse`]: an invalid configuration is not dumped.
 pub fn dump(
     args: impl IntoIterator<Item = OsString>,
     env: impl IntoIterator<Item = (String, String)>,
@@ -37,7 +33,7 @@ pub fn dump(
 ) -> Result<String, StartError> {
     let mut settings = Settings::read(args, env)?;
     // Validates the settings and resolves special values, as the server would.
-    ServerOptions::from_settings(&mut settings)?;
+    ServerConfig::from_settings(&mut settings)?;
     let shown = FLAGS.iter().filter(|flag| flag.status == Status::Used && flag.name != "config-file");
     Ok(match format {
         DumpFormat::Yaml => yaml(&settings, shown),
@@ -46,15 +42,12 @@ pub fn dump(
 }
 
 fn object<'a>(settings: &Settings, flags: impl Iterator<Item = &'a Flag>) -> String {
-    let mut options: Map<String, Value> = flags
+    let options: Map<String, Value> = flags
         .map(|flag| {
             let value = json!({ "value": value(settings, flag), "source": settings.origin(flag.name) });
             (flag.name.to_owned(), value)
         })
         .collect();
-    for (former, name) in FORMER_NAMES {
-        options.insert(former.to_owned(), options[name].clone());
-    }
     let mut text = format!("{:#}", Value::Object(options));
     text.push('\n');
     text
@@ -156,14 +149,6 @@ mod tests {
     fn dumped(args: &[&str], env: &[(&str, &str)], format: DumpFormat) -> String {
         let env = env.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
         dump(args.iter().map(OsString::from), env, format).unwrap()
-    }
-
-    #[test]
-    fn json_keeps_the_former_names_of_renamed_options() {
-        let args = ["--write-buffer-bytes=123456", "--max-response-buffer-bytes=654321"];
-        let json: Value = serde_json::from_str(&dumped(&args, &[], DumpFormat::Json)).unwrap();
-        assert_eq!(json["tail-bytes-max"]["value"], 123_456);
-        assert_eq!(json["max-answer-bytes"]["value"], 654_321);
     }
 
     #[test]

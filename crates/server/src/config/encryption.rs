@@ -150,7 +150,7 @@ fn wait_for_output(child: &mut Child, timeout: Duration) -> io::Result<(std::pro
 
 #[cfg(test)]
 mod tests {
-    use crate::{ServerConfig, ServerOptions};
+    use crate::ServerConfig;
     use quorate_crypto::{KeyId, MasterKey};
     use std::ffi::OsString;
 
@@ -158,8 +158,8 @@ mod tests {
 
     fn key_id(args: &[&str], env: &[(&str, &str)]) -> Result<Option<KeyId>, String> {
         let env = env.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-        let (_, options) = ServerOptions::parse(args.iter().map(OsString::from), env).map_err(|e| e.to_string())?;
-        Ok(options.node.encryption.map(|keyring| keyring.current_id()))
+        let config = ServerConfig::parse(args.iter().map(OsString::from), env).map_err(|e| e.to_string())?;
+        Ok(config.node.options.encryption.map(|keyring| keyring.current_id()))
     }
 
     #[test]
@@ -174,8 +174,6 @@ mod tests {
         assert_eq!(key_id(&[], &[("QUORATE_ENCRYPTION_KEY_FILE", &key)]), expected);
         assert_eq!(key_id(&["--config-file", &yaml], &[]), expected);
         assert_eq!(key_id(&[], &[]), Ok(None));
-        // This entry point has nowhere to return the key, and must not start a plaintext member.
-        assert!(ServerConfig::parse([format!("--encryption-key-file={key}").into()], []).is_err());
     }
 
     #[test]

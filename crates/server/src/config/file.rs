@@ -6,8 +6,8 @@
 //! it asks for nothing that the rest of the file does not give: etcd's samples have spread such keys widely.
 
 use super::flags::{self, FLAGS, Flag, Kind, Status};
-use super::literal::parse_duration;
 use super::yaml::{self, Node, Problem, Value};
+use quorate_interop::literal::parse_duration;
 use std::collections::HashMap;
 
 /// Far larger than a file that sets every option.

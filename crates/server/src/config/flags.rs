@@ -4,12 +4,12 @@
 //! No etcd flag is silently ignored: it is supported, accepted with a startup warning that explains why it has no
 //! effect, or rejected with a reason.
 
-use super::literal::parse_boolean;
 use Kind::{Bool, Bytes, Duration, Integer, List, Text, Urls};
 use Section::{
     Auth, Autopilot, Backup, Clustering, Features, Limits, Logging, Member, Monitoring, Security, Storage, Tracing,
     Unsafe,
 };
+use quorate_interop::literal::parse_boolean;
 
 /// The type of a flag's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -1051,8 +1051,6 @@ pub const FLAGS: &[Flag] = &[
         "clients are served once the member is ready, however long that takes",
     ),
     alias("experimental-watch-progress-notify-interval", Duration, Features, "watch-progress-notify-interval"),
-    alias("max-answer-bytes", Bytes, Limits, "max-response-buffer-bytes"),
-    alias("tail-bytes-max", Bytes, Storage, "write-buffer-bytes"),
 ];
 
 /// How a feature gate is supported.

@@ -12,12 +12,9 @@ const FLAG: &str = "advertise-keyspace-urls";
 /// As a name, stands for every keyspace. In that pair's URL, it stands for the keyspace's name.
 const WILDCARD: &str = "*";
 
-/// Reads the pairs of a keyspace and a URL. `options` must already have the listeners and the domain.
-pub(super) fn read(
-    settings: &Settings,
-    config: &ServerConfig,
-    options: &ServerOptions,
-) -> Result<Vec<(String, String)>, StartError> {
+/// Reads the pairs of a keyspace and a URL. `config` must already have the listeners and the domain.
+pub(super) fn read(settings: &Settings, config: &ServerConfig) -> Result<Vec<(String, String)>, StartError> {
+    let options = &config.options;
     let mut pairs = Vec::new();
     for pair in settings.list(FLAG) {
         let invalid = |why: &str| StartError::config(format!("--{FLAG}: {pair:?}: {why}"));
@@ -61,7 +58,8 @@ pub(crate) struct KeyspaceUrls(Vec<(String, String)>);
 
 impl KeyspaceUrls {
     /// A keyspace that `--advertise-keyspace-urls` does not name gets the URLs of its listeners.
-    pub fn new(config: &ServerConfig, options: &ServerOptions) -> Self {
+    pub fn new(config: &ServerConfig) -> Self {
+        let options = &config.options;
         let advertised = config.node.advertise_client_urls.iter().filter_map(|url| Endpoint::parse_url(url).ok());
         let advertised: Vec<Endpoint> = advertised.collect();
         let mut pairs = options.advertised_keyspace_urls.clone();
@@ -109,8 +107,8 @@ mod tests {
             format!("--listen-keyspace-urls={listen}"),
             format!("--{FLAG}={advertise}"),
         ];
-        let (config, options) = ServerOptions::parse(flags.map(Into::into), []).map_err(|error| error.to_string())?;
-        Ok(KeyspaceUrls::new(&config, &options).of("a").join(" "))
+        let config = ServerConfig::parse(flags.map(Into::into), []).map_err(|error| error.to_string())?;
+        Ok(KeyspaceUrls::new(&config).of("a").join(" "))
     }
 
     #[test]

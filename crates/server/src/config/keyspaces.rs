@@ -40,18 +40,17 @@ pub(super) fn domain(settings: &Settings) -> Result<Option<String>, StartError> 
 
 #[cfg(test)]
 mod tests {
-    use crate::config::{ServerConfig, ServerOptions};
+    use crate::config::ServerConfig;
 
-    fn parse(flag: &str) -> Result<(ServerConfig, ServerOptions), String> {
-        ServerOptions::parse([flag.into()], []).map_err(|error| error.to_string())
+    fn parse(flag: &str) -> Result<ServerConfig, String> {
+        ServerConfig::parse([flag.into()], []).map_err(|error| error.to_string())
     }
 
     #[test]
     fn keyspace_listeners_are_checked_like_client_listeners() {
         let flag = "--listen-keyspace-urls=a=http://127.0.0.1:3001, b=http://127.0.0.1:3002";
-        let (config, options) = parse(flag).unwrap();
-        assert_eq!((config.listen_client.len(), options.keyspace_listeners[1].0.as_str()), (3, "b"));
-        assert!(ServerConfig::parse([flag.into()], []).is_err(), "they would serve the default keyspace");
+        let config = parse(flag).unwrap();
+        assert_eq!((config.listen_client.len(), config.options.keyspace_listeners[1].0.as_str()), (3, "b"));
         for (value, expected) in [
             ("http://127.0.0.1:3001", "expected NAME=URL"),
             ("A=http://127.0.0.1:3001", "keyspace name"),
@@ -66,7 +65,8 @@ mod tests {
 
     #[test]
     fn the_domain_is_normalized() {
-        let domain = |text: &str| parse(&format!("--keyspace-domain={text}")).map(|(_, it)| it.keyspace_domain);
+        let domain =
+            |text: &str| parse(&format!("--keyspace-domain={text}")).map(|config| config.options.keyspace_domain);
         assert_eq!(domain("*.KS.example.com."), Ok(Some("ks.example.com".into())));
         assert_eq!(domain(""), Ok(None));
         assert!(domain("https://ks.example.com").is_err() && domain(".").is_err());

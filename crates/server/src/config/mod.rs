@@ -14,7 +14,6 @@ mod file;
 pub mod flags;
 mod keyspace_urls;
 mod keyspaces;
-pub mod literal;
 mod options;
 mod settings;
 mod special_values;
@@ -33,10 +32,11 @@ use flags::Gate;
 pub(crate) use keyspace_urls::KeyspaceUrls;
 pub(crate) use keyspaces::LISTEN_FLAG as KEYSPACE_LISTEN_FLAG;
 pub use options::ServerOptions;
-use quorate_interop::literal::DURATION_MAX;
+use quorate_interop::literal::{self, DURATION_MAX};
 use quorate_node::env::OsEnv;
 use quorate_node::{Config, EngineKind, InitialClusterState, Retention};
-pub use settings::{Settings, duration_option};
+use settings::Settings;
+pub use settings::duration_option;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -57,11 +57,14 @@ pub enum AutoCompaction {
 
 /// The format of log lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum LogFormat {
     /// One JSON object per line.
     Json,
     /// Human-readable text.
     Text,
+    /// One JSON object per line, with etcd's keys.
+    EtcdJson,
 }
 
 /// A log destination.
@@ -130,7 +133,7 @@ impl Default for Limits {
     }
 }
 
-/// Configuration of a server process.
+/// Configuration of a server process. Get one from [`ServerConfig::parse`], and change its fields as needed.
 #[derive(Clone, Debug)]
 pub struct ServerConfig {
     /// Configuration of the underlying node.
@@ -185,6 +188,8 @@ pub struct ServerConfig {
     pub audit: Option<AuditOptions>,
     /// Distributed tracing, if enabled.
     pub traces: Option<TraceOptions>,
+    /// Optional features. Those of the node are in [`Config::options`].
+    pub options: ServerOptions,
     /// Configuration warnings to log at startup.
     pub warnings: Vec<String>,
 }
@@ -199,46 +204,24 @@ impl ServerConfig {
         }
     }
 
-    /// Parses the arguments (without the program and subcommand names) and the environment.
-    ///
-    /// `--log-format=etcd` yields [`LogFormat::Json`]; use [`run_with_args`](crate::run_with_args) to get etcd's keys.
+    /// Parses the arguments (without the program and subcommand names) and the environment, as `quorate server` does.
     ///
     /// # Errors
     /// [`StartError::Usage`] if the arguments do not parse or request help or the version; [`StartError::Config`] if a
-    /// value is invalid or requires [`ServerOptions::parse`].
+    /// value is invalid.
     pub fn parse(
         args: impl IntoIterator<Item = OsString>,
         env: impl IntoIterator<Item = (String, String)>,
     ) -> Result<Self, StartError> {
-        let (config, options) = ServerOptions::parse(args, env)?;
-        if options.node.autopilot.is_some() || options.node.zone.is_some() || !options.drain_delay.is_zero() {
-            return Err(StartError::config("--join, --zone and --drain-delay need ServerOptions::parse"));
-        }
-        if options.node.encryption.is_some() || options.node.allow_plaintext {
-            return Err(StartError::config("an encryption key and --allow-plaintext need ServerOptions::parse"));
-        }
-        if !options.keyspace_listeners.is_empty() || options.keyspace_domain.is_some() {
-            return Err(StartError::config("--listen-keyspace-urls and --keyspace-domain need ServerOptions::parse"));
-        }
-        if options.node.trash_retention.is_some() {
-            return Err(StartError::config("--trash-retention needs ServerOptions::parse"));
-        }
-        if options.node.disable_compression {
-            return Err(StartError::config("--compression=false needs ServerOptions::parse"));
-        }
-        if options.enable_auth {
-            return Err(StartError::config("--enable-auth needs ServerOptions::parse"));
-        }
-        if options.console {
-            return Err(StartError::config("--enable-ui needs ServerOptions::parse"));
-        }
-        if options.node.archive_log_bytes > 0 {
-            return Err(StartError::config("--backup-url needs ServerOptions::parse"));
-        }
-        Ok(config)
+        Self::from_settings(&mut Settings::read(args, env)?)
     }
 
-    fn from_settings(settings: &mut Settings, keyspace_listeners: &[(String, Endpoint)]) -> Result<Self, StartError> {
+    fn from_settings(settings: &mut Settings) -> Result<Self, StartError> {
+        Self::read(settings).map_err(|error| settings.locate(error))
+    }
+
+    /// Reads everything but the optional features.
+    fn read_base(settings: &mut Settings, keyspace_listeners: &[(String, Endpoint)]) -> Result<Self, StartError> {
         check_fixed_choices(settings)?;
         read_feature_gates(settings)?;
         if settings.is_set("listen-client-urls") && !settings.is_set("advertise-client-urls") {
@@ -299,7 +282,7 @@ impl ServerConfig {
                 "log-format",
                 &[
                     ("json", LogFormat::Json),
-                    ("etcd", LogFormat::Json),
+                    ("etcd", LogFormat::EtcdJson),
                     ("text", LogFormat::Text),
                     ("console", LogFormat::Text),
                 ],
@@ -308,6 +291,7 @@ impl ServerConfig {
             log_outputs,
             audit: telemetry::audit(settings)?,
             traces: read_traces(settings)?,
+            options: ServerOptions::default(),
             warnings: std::mem::take(&mut settings.warnings),
             node,
         };

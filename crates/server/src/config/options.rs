@@ -1,4 +1,4 @@
-//! [`ServerOptions`]: settings that cannot be added to [`ServerConfig`] without breaking its API.
+//! Reads the optional features of the server and its node, and checks them against the other settings.
 
 use super::settings::Settings;
 use super::{
@@ -6,16 +6,13 @@ use super::{
 };
 use crate::error::StartError;
 use quorate_node::NodeOptions;
-use std::ffi::OsString;
 use std::time::Duration;
 
-/// Optional features, for [`Server::start_with`](crate::Server::start_with). The default enables none.
+/// Optional features, in [`ServerConfig::options`]. The default enables none.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct ServerOptions {
-    /// The zone, autopilot and encryption at rest.
-    pub node: NodeOptions,
-    /// The delay to pass to [`Server::drain`](crate::Server::drain) before shutting down.
+    /// How long a server [drains](crate::Server::drain) before it shuts down.
     pub drain_delay: Duration,
     /// Whether to serve the web console at `/ui/`. It needs [`ServerConfig::gateway`].
     pub console: bool,
@@ -34,23 +31,8 @@ pub struct ServerOptions {
     pub(crate) advertised_keyspace_urls: Vec<(String, String)>,
 }
 
-impl ServerOptions {
-    /// As [`ServerConfig::parse`], with support for the flags that these options hold.
-    ///
-    /// # Errors
-    /// As [`ServerConfig::parse`].
-    pub fn parse(
-        args: impl IntoIterator<Item = OsString>,
-        env: impl IntoIterator<Item = (String, String)>,
-    ) -> Result<(ServerConfig, Self), StartError> {
-        Self::from_settings(&mut Settings::read(args, env)?)
-    }
-
-    pub(crate) fn from_settings(settings: &mut Settings) -> Result<(ServerConfig, Self), StartError> {
-        Self::read(settings).map_err(|error| settings.locate(error))
-    }
-
-    fn read(settings: &mut Settings) -> Result<(ServerConfig, Self), StartError> {
+impl ServerConfig {
+    pub(super) fn read(settings: &mut Settings) -> Result<Self, StartError> {
         special_values::resolve(settings)?;
         let mut node = NodeOptions::default();
         node.zone = Some(settings.text("zone").trim().to_owned()).filter(|zone| !zone.is_empty());
@@ -65,14 +47,16 @@ impl ServerOptions {
         node.autopilot = autopilot::read(settings)?;
         node.force_new_cluster_without_keys = settings.boolean("force-new-cluster-without-keys")?;
         let keyspace_listeners = keyspaces::listeners(settings)?;
-        let mut config = ServerConfig::from_settings(settings, &keyspace_listeners)?;
+        let mut config = Self::read_base(settings, &keyspace_listeners)?;
+        config.node.options = node;
         // The system's CAs would admit any host with a public certificate.
         let peers_authenticated = config.peer_tls.trusted_ca.is_some();
-        node.check(&config.node, peers_authenticated).map_err(|error| StartError::config(error.to_string()))?;
+        config.node.check(peers_authenticated).map_err(|error| StartError::config(error.to_string()))?;
+        let node = &mut config.node.options;
         node.encryption = encryption::read(settings)?;
         node.allow_plaintext = settings.boolean("allow-plaintext")?;
         config.warnings.extend(node.encryption.as_ref().and_then(quorate_node::Keyring::warning));
-        let mut options = Self { node, keyspace_listeners, ..Self::default() };
+        let mut options = ServerOptions { keyspace_listeners, ..ServerOptions::default() };
         options.drain_delay = settings.duration("drain-delay")?;
         options.console = settings.boolean("enable-ui")?;
         if options.console && !config.gateway {
@@ -91,10 +75,9 @@ impl ServerOptions {
         config.check_certificates_are_required()?;
         beside_file::check_first_start(settings, &config)?;
         options.keyspace_domain = keyspaces::domain(settings)?;
-        options.advertised_keyspace_urls = keyspace_urls::read(settings, &config, &options)?;
-        backup::read(settings, &mut options)?;
-        #[cfg(feature = "backup")]
-        let config = backup::warn_if_in_data_dir(config, &options);
-        Ok((config, options))
+        config.options = options;
+        config.options.advertised_keyspace_urls = keyspace_urls::read(settings, &config)?;
+        backup::read(settings, &mut config)?;
+        Ok(config)
     }
 }

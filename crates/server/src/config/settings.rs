@@ -4,9 +4,9 @@
 use super::beside_file::{self, Given};
 use super::file;
 use super::flags::{self, FLAGS, Flag, Kind, Status};
-use super::literal::{parse_boolean, parse_duration, parse_integer};
 use super::yaml::{self, Problem};
 use crate::error::StartError;
+use quorate_interop::literal::{parse_boolean, parse_duration, parse_integer};
 use std::collections::HashMap;
 use std::ffi::OsString;
 use std::io::Read;

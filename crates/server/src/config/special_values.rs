@@ -2,9 +2,9 @@
 //!
 //! Runs before the values are interpreted, so `config dump` shows what is in effect. Clamping a value logs a warning.
 
-use super::literal::{parse_duration, parse_integer};
 use super::settings::Settings;
 use crate::error::StartError;
+use quorate_interop::literal::{parse_duration, parse_integer};
 use quorate_node::REQUEST_BYTES_MAX;
 use std::time::Duration;
 

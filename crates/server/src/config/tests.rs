@@ -90,27 +90,14 @@ fn duplicate_listen_urls_are_merged() {
 }
 
 #[test]
-fn renamed_flags_keep_their_old_flag_variable_and_file_key() {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().join("quorate.yaml");
-    for (old, new) in [("max-answer-bytes", "max-response-buffer-bytes"), ("tail-bytes-max", "write-buffer-bytes")] {
-        for name in [old, new] {
-            std::fs::write(&path, format!("{name}: 123456\n")).unwrap();
-            let variable = format!("QUORATE_{}", name.to_uppercase().replace('-', "_"));
-            for config in [
-                parse(&[&format!("--{name}=123456")]),
-                ServerConfig::parse(Vec::<OsString>::new(), [(variable, "123456".to_owned())]),
-                parse(&[&format!("--config-file={}", path.display())]),
-            ] {
-                let config = config.unwrap();
-                let bytes =
-                    if old == "tail-bytes-max" { config.node.tail_bytes_max } else { config.limits.answer_bytes_max };
-                assert_eq!(bytes, 123_456, "{name}");
-                let warning = format!("--{old} is a deprecated name for --{new}");
-                assert_eq!(config.warnings.contains(&warning), name == old, "{:?}", config.warnings);
-            }
-        }
-    }
+fn the_etcd_log_format_is_kept() {
+    assert_eq!(parse(&["--log-format=etcd"]).unwrap().log_format, LogFormat::EtcdJson);
+}
+
+#[test]
+fn parsing_rejects_what_the_node_would() {
+    let error = parse(&["--max-proposal-bytes=1"]).unwrap_err();
+    assert!(matches!(&error, StartError::Config(text) if text.contains("--max-proposal-bytes")), "{error:?}");
 }
 
 #[test]

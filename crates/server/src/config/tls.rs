@@ -330,7 +330,7 @@ mod tests {
             (&[BOTH, SERVE[1], CA, AUTH], None),
             (&["--listen-keyspace-urls=shop=https://127.0.0.1:2391", CA, AUTH], None),
         ] {
-            let parsed = crate::ServerOptions::parse([FILES, args].concat().into_iter().map(OsString::from), []);
+            let parsed = ServerConfig::parse([FILES, args].concat().into_iter().map(OsString::from), []);
             match (parsed.map_err(|error| error.to_string()), refusal) {
                 (Ok(_), None) => {}
                 (Err(error), Some(refusal)) => assert!(error.starts_with(refusal), "{args:?}: {error}"),

@@ -2,9 +2,9 @@
 //!
 //! Nesting and the size after alias expansion are limited, so a small file cannot use much memory or stack.
 
-use super::literal;
 use base64::Engine as _;
 use granit_parser::{Event, Parser, ScalarStyle, StrInput, Tag};
+use quorate_interop::literal;
 use std::collections::{HashMap, HashSet};
 use std::fmt;
 

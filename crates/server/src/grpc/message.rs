@@ -367,38 +367,6 @@ pub fn encode<M: Message>(message: &M, out: &mut BytesMut) -> Result<(), Status>
     Ok(())
 }
 
-/// As [`encode`], and adds etcd 3.8's `leader_id` to the `ResponseHeader` that begins the message, if it has one.
-///
-/// The Rust type of the header is released and exhaustive, so it cannot have the field. A second header at the end of the
-/// message would be simpler, but some decoders replace an embedded message instead of merging it.
-pub fn encode_with_leader<M: Message>(message: &M, leader_id: u64, out: &mut BytesMut) -> Result<(), Status> {
-    const HEADER_KEY: u8 = 1 << 3 | 2;
-    const LEADER_FIELD: u32 = 5;
-    if leader_id == 0 {
-        return encode(message, out);
-    }
-    let added = prost::encoding::uint64::encoded_len(LEADER_FIELD, &leader_id);
-    let length = message.encoded_len();
-    let prefix = prefix(length + added)?;
-    let frame_start = out.len();
-    out.reserve(PREFIX_BYTES + length + added);
-    out.put_slice(&prefix);
-    // Only the header moves into this gap, however large the rest is.
-    out.put_bytes(0, added);
-    message.encode_raw(out);
-    let body = &mut out[frame_start + PREFIX_BYTES..];
-    // A header is short enough for a length of one byte.
-    let &[HEADER_KEY, header_bytes @ ..64, ..] = &body[added..] else {
-        out.truncate(frame_start);
-        return encode(message, out);
-    };
-    let header_end = 2 + usize::from(header_bytes);
-    body.copy_within(added..added + header_end, 0);
-    body[1] += added as u8;
-    prost::encoding::uint64::encode(LEADER_FIELD, &leader_id, &mut &mut body[header_end..]);
-    Ok(())
-}
-
 /// Encodes the prefix for a message of `length` bytes.
 ///
 /// # Errors
@@ -514,21 +482,6 @@ mod tests {
         assert!(error(b"abc", Encoding::Gzip).await.contains("unexpected EOF"));
         let unknown = "grpc: Decompressor is not installed for grpc-encoding \"zstd\"";
         assert_eq!(error(&compressed, Encoding::Other("zstd".into())).await, unknown);
-    }
-
-    #[test]
-    fn the_leader_is_added_inside_the_header() {
-        use quorate_proto::etcdserverpb::{LeaseKeepAliveResponse, ResponseHeader};
-        let header = Some(ResponseHeader { revision: 7, ..ResponseHeader::default() });
-        for (header, leader_id, expected) in [
-            (header, 300, &[0x0a, 5, 0x18, 7, 0x28, 0xac, 2, 0x10, 9][..]),
-            (header, 0, &[0x0a, 2, 0x18, 7, 0x10, 9]),
-            (None, 300, &[0x10, 9]),
-        ] {
-            let mut out = BytesMut::from(&[0; PREFIX_BYTES][..]);
-            encode_with_leader(&LeaseKeepAliveResponse { header, id: 9, ttl: 0 }, leader_id, &mut out).unwrap();
-            assert_eq!(split_messages(&out).collect::<Vec<_>>(), [&[], expected]);
-        }
     }
 
     #[test]

@@ -12,6 +12,7 @@ pub mod convert;
 mod early;
 pub mod findings;
 mod layer;
+mod leader_id;
 mod member_urls;
 mod message;
 pub mod relay;

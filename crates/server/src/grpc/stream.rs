@@ -5,7 +5,7 @@
 
 use super::call::Call;
 use super::decode;
-use super::message::encode_with_leader;
+use super::message::encode;
 use super::response_memory::{RESPONSE_BYTES_UNTRACKED, track_response};
 use super::session::Session;
 use crate::request::limits::Limit;
@@ -14,7 +14,6 @@ use crate::transport::{Body, StreamItem};
 use bytes::BytesMut;
 use futures::stream;
 use prost::Message;
-use quorate_node::LocalKeyspace;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,18 +41,11 @@ pub struct Outbox {
     pub messages: u64,
     /// An encoding error, which ends the stream.
     failure: Option<Status>,
-    /// Set if the messages name the leader.
-    keyspace: Option<LocalKeyspace>,
-}
-
-/// The `leader_id` for a header, or 0.
-pub fn leader_id(keyspace: Option<&LocalKeyspace>) -> u64 {
-    keyspace.and_then(LocalKeyspace::leader).map_or(0, |leader| leader.get())
 }
 
 impl Outbox {
     pub fn push<M: Message>(&mut self, message: &M) {
-        if let Err(failure) = encode_with_leader(message, leader_id(self.keyspace.as_ref()), &mut self.bytes) {
+        if let Err(failure) = encode(message, &mut self.bytes) {
             self.failure = Some(failure);
         }
         self.messages += 1;
@@ -69,9 +61,7 @@ pub fn body<S: ResponseStream>(responses: S) -> Body {
     let stream: Pin<Box<dyn futures::Stream<Item = StreamItem> + Send>> =
         Box::pin(stream::unfold(Some(Box::new(responses)), |responses| async move {
             let mut responses = responses?;
-            let Session { ctx, tracker, .. } = responses.session();
-            let keyspace = tracker.method().begins_with_header().then(|| ctx.keyspace().clone());
-            let mut out = Outbox { keyspace, ..Outbox::default() };
+            let mut out = Outbox::default();
             // A waiting stream watches the deadline itself. This check covers streams that always have data ready.
             let next = match responses.session().end.check_deadline() {
                 Ok(()) => responses.next(&mut out).await,

@@ -34,10 +34,6 @@ pub struct CallTracker<S: Deref<Target = SharedState>> {
 }
 
 impl<S: Deref<Target = SharedState>> CallTracker<S> {
-    pub fn method(&self) -> Method {
-        self.method
-    }
-
     /// Records the start of a call.
     pub fn start(shared: S, call: &mut Call) -> Self {
         shared.metrics.method(call.method).started.increment();

@@ -1,12 +1,12 @@
 //! Validates a configuration and the files it names, without starting a server: `quorate config check`.
 
 use crate::auth::Tokens;
-use crate::config::{CertificateSource, ServerOptions, TlsConfig};
+use crate::config::{CertificateSource, ServerConfig, TlsConfig};
 use crate::error::StartError;
 use crate::transport::tls::{self, Security};
 use std::ffi::OsString;
 
-/// Validates the configuration as [`ServerOptions::parse`] does, plus the bootstrap flags if the member has no data
+/// Validates the configuration as [`ServerConfig::parse`] does, plus the bootstrap flags if the member has no data
 /// yet. Returns the warnings that the server would log at startup.
 ///
 /// # Errors
@@ -15,7 +15,7 @@ pub fn check(
     args: impl IntoIterator<Item = OsString>,
     env: impl IntoIterator<Item = (String, String)>,
 ) -> Result<Vec<String>, StartError> {
-    let (mut config, _) = ServerOptions::parse(args, env)?;
+    let mut config = ServerConfig::parse(args, env)?;
     config.check_first_start()?;
     config.check_listeners()?;
     let is_self_signed = |tls: &TlsConfig| matches!(tls.certificate, CertificateSource::SelfSigned { .. });

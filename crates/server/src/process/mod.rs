@@ -9,7 +9,6 @@ mod discovery;
 mod enable_auth;
 mod keyspace_reports;
 mod keyspace_tasks;
-mod launch;
 mod leader_watch;
 mod new_data_dir;
 pub mod offline;
@@ -20,5 +19,4 @@ mod tunnel_listener;
 mod url_publisher;
 
 pub use check::check;
-pub use launch::run_with_args;
 pub use server::{Server, run};

@@ -2,7 +2,7 @@
 
 use super::{data_dir, enable_auth, panics, tunnel_listener};
 use crate::auth::{Passwords, Tokens};
-use crate::config::{KEYSPACE_LISTEN_FLAG, KeyspaceUrls, ServerConfig, ServerOptions};
+use crate::config::{KEYSPACE_LISTEN_FLAG, KeyspaceUrls, ServerConfig};
 use crate::error::StartError;
 use crate::grpc::SharedState;
 use crate::http::{StartupGate, check_liveness};
@@ -35,11 +35,7 @@ use tokio_util::task::TaskTracker;
 ///
 /// # Errors
 /// The reason that startup failed or the node stopped.
-pub fn run(config: ServerConfig) -> Result<(), StartError> {
-    run_with(config, &ServerOptions::default())
-}
-
-pub(crate) fn run_with(mut config: ServerConfig, options: &ServerOptions) -> Result<(), StartError> {
+pub fn run(mut config: ServerConfig) -> Result<(), StartError> {
     let _flush = log::start(&config)?;
     panics::set_data_dir(&config.node.data_dir);
     config.limits.connections_max = fd_limit::raise_limit(config.limits.connections_max);
@@ -66,10 +62,10 @@ pub(crate) fn run_with(mut config: ServerConfig, options: &ServerOptions) -> Res
         loop {
             // Signals must also stop a node that is still waiting for its cluster.
             let started = tokio::select! {
-                started = systemd::with_extended_timeout(Server::start_with(config.clone(), options)) => started,
+                started = systemd::with_extended_timeout(Server::start(config.clone())) => started,
                 () = signalled() => return Ok(()),
             };
-            if matches!(started, Err(StartError::Node(Error::Removed(_)))) && options.node.autopilot.is_some() {
+            if matches!(started, Err(StartError::Node(Error::Removed(_)))) && config.node.options.autopilot.is_some() {
                 data_dir::schedule_reset(&config.node)?;
                 if can_restart {
                     continue;
@@ -87,20 +83,20 @@ pub(crate) fn run_with(mut config: ServerConfig, options: &ServerOptions) -> Res
                 data_dir::schedule_reset(&config.node)?;
             }
             if (rejoins || matches!(outcome, Err(Error::Rebuild(_)))) && can_restart {
-                systemd::with_extended_timeout(server.shutdown()).await;
+                systemd::with_extended_timeout(server.stop()).await;
                 continue;
             }
             systemd::stopping();
             if outcome.is_ok() {
                 tokio::select! {
-                    () = systemd::with_extended_timeout(server.drain(options.drain_delay)) => {}
+                    () = systemd::with_extended_timeout(server.drain(config.options.drain_delay)) => {}
                     // A second signal skips the rest of the delay.
                     () = signalled() => {}
                     _ = server.node().stopped() => {}
                 }
             }
             let node = server.node().clone();
-            server.shutdown().await;
+            server.stop().await;
             // The disk may fail while the member stops.
             let end = node.stopped().await;
             let outcome = if matches!(end, Error::Fatal(_)) { Err(end) } else { outcome };
@@ -110,7 +106,8 @@ pub(crate) fn run_with(mut config: ServerConfig, options: &ServerOptions) -> Res
                 } else {
                     tracing::error!(%reason, "the node stopped unexpectedly");
                 }
-                let retired = matches!(reason, Error::Removed(_)) && options.node.autopilot.is_some() && !rejoins;
+                let retired =
+                    matches!(reason, Error::Removed(_)) && config.node.options.autopilot.is_some() && !rejoins;
                 if retired { StartError::retired() } else { StartError::Node(reason) }
             });
         }
@@ -149,6 +146,7 @@ pub struct Server {
     drained: CancellationToken,
     /// Cancelled at shutdown to end streams and let in-flight requests finish.
     stopping: CancellationToken,
+    drain_delay: Duration,
     shutdown_timeout: Duration,
     addresses: Vec<(Serves, String)>,
     #[cfg(feature = "backup")]
@@ -156,22 +154,27 @@ pub struct Server {
 }
 
 impl Server {
-    /// Opens the listeners, starts the node, and serves.
+    /// Opens the listeners, starts the node, and serves. Every setting applies, except those for the whole process: the
+    /// log's and [`ServerConfig::lock_memory`] are left to [`run`].
+    ///
+    /// ```no_run
+    /// # async fn example() -> Result<(), quorate_server::StartError> {
+    /// use quorate_server::{Server, ServerConfig};
+    ///
+    /// let flags = ["--data-dir=/var/lib/app", "--encryption-key-file=/etc/app/master.key"];
+    /// let server = Server::start(ServerConfig::parse(flags.map(Into::into), [])?).await?;
+    /// server.shutdown().await;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// The configuration is invalid, an address cannot be bound, or the node fails to start.
-    pub async fn start(config: ServerConfig) -> Result<Self, StartError> {
-        Self::start_with(config, &ServerOptions::default()).await
-    }
-
-    /// As [`Server::start`], with optional features.
-    ///
-    /// # Errors
-    /// As [`Server::start`].
-    pub async fn start_with(mut config: ServerConfig, options: &ServerOptions) -> Result<Self, StartError> {
+    pub async fn start(mut config: ServerConfig) -> Result<Self, StartError> {
         config.check_certificates_are_required()?;
-        data_dir::prepare(&mut config.node, options.node.encryption.as_ref()).await?;
-        data_dir::encrypt_set_aside(&config.node, &options.node).await?;
+        let keyring = config.node.options.encryption.clone();
+        data_dir::prepare(&mut config.node, keyring.as_ref()).await?;
+        data_dir::encrypt_set_aside(&config.node).await?;
         config.discover().await?;
         config.check_first_start()?;
         config.check_listeners()?;
@@ -181,10 +184,10 @@ impl Server {
         warn_if_not_private(&config.node.data_dir);
         let security = Security::new(&config)?;
         // Bind first, so that a port conflict is detected before the node writes to disk.
-        let listeners = open_listeners(&config, options, &security).await?;
+        let listeners = open_listeners(&config, &security).await?;
         let env = security.env();
         let data_dir = config.node.data_dir.clone();
-        let server = Self::serve(config, options, security, listeners, env).await?;
+        let server = Self::serve(config, security, listeners, env).await?;
         data_dir::mark(&data_dir);
         Ok(server)
     }
@@ -194,19 +197,6 @@ impl Server {
     /// # Errors
     /// As [`Server::start`].
     pub async fn start_in(config: ServerConfig, env: Arc<dyn Env>) -> Result<Self, StartError> {
-        Self::start_in_with(config, &ServerOptions::default(), env).await
-    }
-
-    /// As [`Server::start_in`], with optional features.
-    ///
-    /// # Errors
-    /// As [`Server::start`].
-    #[doc(hidden)]
-    pub async fn start_in_with(
-        config: ServerConfig,
-        options: &ServerOptions,
-        env: Arc<dyn Env>,
-    ) -> Result<Self, StartError> {
         let security = Security::new(&config)?;
         let mut listeners = Vec::new();
         for endpoint in &config.listen_client {
@@ -216,27 +206,26 @@ impl Server {
             let tls = security.clients.clone().filter(|_| endpoint.is_tls());
             listeners.push(Listener::from_env(socket, url, Serves::All, tls));
         }
-        Self::serve(config, options, security, listeners, env).await
+        Self::serve(config, security, listeners, env).await
     }
 
     /// Boxed, so that the server's tasks are compiled here, and not again in each crate that starts one.
     fn serve(
         config: ServerConfig,
-        options: &ServerOptions,
         security: Security,
         listeners: Vec<Listener>,
         env: Arc<dyn Env>,
-    ) -> BoxFuture<'_, Result<Self, StartError>> {
-        Box::pin(Self::start_tasks(config, options, security, listeners, env))
+    ) -> BoxFuture<'static, Result<Self, StartError>> {
+        Box::pin(Self::start_tasks(config, security, listeners, env))
     }
 
     async fn start_tasks(
         mut config: ServerConfig,
-        options: &ServerOptions,
         security: Security,
         listeners: Vec<Listener>,
         env: Arc<dyn Env>,
     ) -> Result<Self, StartError> {
+        let options = config.options.clone();
         let fsyncs = Arc::new(Histogram::for_disk_sync());
         let observed = Arc::clone(&fsyncs);
         config.node.fsync_observer = Some(FsyncObserver(Arc::new(move |duration| observed.observe(duration))));
@@ -269,9 +258,9 @@ impl Server {
             acceptor.listen(listener);
         }
         let readiness = Readiness::new(options.enable_auth);
-        let mut node_options = options.node.clone();
-        node_options.retention.get_or_insert(config.retention());
-        let mut starting = std::pin::pin!(Node::start_with(config.node.clone(), node_options, env));
+        let retention = config.retention();
+        config.node.options.retention.get_or_insert(retention);
+        let mut starting = std::pin::pin!(Node::start_in(config.node.clone(), env));
         let node = tokio::select! {
             biased;
             node = &mut starting => node?,
@@ -307,10 +296,8 @@ impl Server {
         let keyspace_tasks = TaskTracker::new();
         let drained = CancellationToken::new();
         tasks.spawn(leader_watch.run(stopping.clone()));
-        tasks.spawn(
-            UrlPublisher { node: node.clone(), urls: KeyspaceUrls::new(&config, options) }.run(stopping.clone()),
-        );
-        let keyspaces = KeyspaceTasks::new(Arc::clone(&shared), options.clone(), keyspace_tasks.clone());
+        tasks.spawn(UrlPublisher { node: node.clone(), urls: KeyspaceUrls::new(&config) }.run(stopping.clone()));
+        let keyspaces = KeyspaceTasks::new(Arc::clone(&shared), options, keyspace_tasks.clone());
         keyspace_tasks.spawn(keyspaces.run(drained.clone()));
         acceptor.listen(tunnel_listener::open(&node));
         tasks.spawn(stopping.clone().run_until_cancelled_owned(become_ready(node.clone(), readiness.clone())));
@@ -335,6 +322,7 @@ impl Server {
             keyspace_tasks,
             drained,
             stopping,
+            drain_delay: config.options.drain_delay,
             shutdown_timeout: config.limits.shutdown_timeout,
             addresses,
             #[cfg(feature = "backup")]
@@ -370,7 +358,20 @@ impl Server {
     }
 
     /// Stops accepting connections, gives in-flight requests up to the shutdown timeout to finish, then stops the node.
+    /// It first [drains](Self::drain) for the [configured delay](crate::ServerOptions::drain_delay), unless the caller
+    /// has drained the server or the node has stopped.
     pub async fn shutdown(self) {
+        if !self.shared.is_draining() {
+            tokio::select! {
+                biased;
+                _ = self.node.stopped() => {}
+                () = self.drain(self.drain_delay) => {}
+            }
+        }
+        self.stop().await;
+    }
+
+    async fn stop(self) {
         self.stopping.cancel();
         self.acceptor.drain(self.shutdown_timeout).await;
         self.tasks.close();
@@ -416,11 +417,7 @@ async fn become_ready(node: Node, readiness: Readiness) {
     }
 }
 
-async fn open_listeners(
-    config: &ServerConfig,
-    options: &ServerOptions,
-    security: &Security,
-) -> Result<Vec<Listener>, StartError> {
+async fn open_listeners(config: &ServerConfig, security: &Security) -> Result<Vec<Listener>, StartError> {
     let client_serves = if config.listen_http.is_empty() { Serves::All } else { Serves::Grpc };
     let mut listeners = Vec::new();
     let mut inherited = InheritedSockets::take().map_err(StartError::Process)?;
@@ -435,7 +432,7 @@ async fn open_listeners(
             match opened.iter_mut().find(|listener| listener.is_bound_to(endpoint)) {
                 Some(listener) => listener.merge(tls),
                 None => {
-                    let keyspace = options.keyspace_listeners.iter().find(|(_, bound)| bound == endpoint);
+                    let keyspace = config.options.keyspace_listeners.iter().find(|(_, bound)| bound == endpoint);
                     let flag = if keyspace.is_some() { KEYSPACE_LISTEN_FLAG } else { flag };
                     let mut listener =
                         Listener::open(endpoint, serves, flag, tls, config.reuse_port, &mut inherited).await?;

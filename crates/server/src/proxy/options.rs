@@ -219,6 +219,6 @@ impl GrpcProxy {
 }
 
 fn ttl_option(text: &str) -> Result<i64, &'static str> {
-    crate::config::literal::parse_ttl_seconds(text)
+    quorate_interop::literal::parse_ttl_seconds(text)
         .ok_or("expected a positive number of seconds, or a duration such as 1m")
 }

@@ -263,12 +263,6 @@ impl Method {
         )
     }
 
-    /// Whether this is one of etcd's methods, and its responses begin with their header.
-    pub fn begins_with_header(self) -> bool {
-        let path = self.path();
-        (path.starts_with("/etcdserverpb.") || path.starts_with("/v3")) && self != Self::RangeStream
-    }
-
     /// Whether the method needs the keyspace's keys or leases.
     pub fn needs_data(self) -> bool {
         matches!(self.names().0, "etcdserverpb.KV" | "etcdserverpb.Watch" | "etcdserverpb.Lease" | "quorate.v1.Browse")

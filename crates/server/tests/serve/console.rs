@@ -1,7 +1,7 @@
 //! The console's files, and the flags that keep other web pages out. `tests/deploy` runs it in a browser.
 
 use crate::harness::{TestServer, start};
-use quorate_server::ServerOptions;
+use quorate_server::ServerConfig;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -28,7 +28,7 @@ async fn the_console_is_served_only_on_request() {
 
 #[test]
 fn the_console_needs_the_gateway() {
-    let error = ServerOptions::parse(["--enable-ui".into(), "--enable-grpc-gateway=false".into()], []).unwrap_err();
+    let error = ServerConfig::parse(["--enable-ui".into(), "--enable-grpc-gateway=false".into()], []).unwrap_err();
     assert!(error.to_string().contains("--enable-ui needs the JSON gateway"), "{error}");
 }
 

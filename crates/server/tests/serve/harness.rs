@@ -3,7 +3,7 @@
 use quorate_proto::etcdserverpb::{
     kv_client::KvClient, lease_client::LeaseClient, maintenance_client::MaintenanceClient, watch_client::WatchClient,
 };
-use quorate_server::{Server, ServerOptions};
+use quorate_server::{Server, ServerConfig};
 use quorate_testkit::wait::eventually;
 use std::ffi::OsString;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -33,8 +33,8 @@ pub async fn start(flags: &[&str]) -> TestServer {
     .map(OsString::from)
     .collect();
     args.push(format!("--data-dir={}", dir.path().join("data").display()).into());
-    let (config, options) = ServerOptions::parse(args, []).unwrap();
-    let server = Server::start_with(config, &options).await.unwrap();
+    let config = ServerConfig::parse(args, []).unwrap();
+    let server = Server::start(config).await.unwrap();
     server.node().wait_ready().await.unwrap();
     let address = server.addresses()[0].1.clone();
     TestServer { server, address, _dir: dir }

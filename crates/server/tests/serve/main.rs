@@ -2,6 +2,7 @@
 
 mod auth;
 mod console;
+mod embedded_flags;
 mod extreme_flags;
 mod fuzz;
 mod gateway;
@@ -10,6 +11,7 @@ mod hostile;
 mod http;
 mod kv;
 mod layers;
+mod leader_id;
 mod limits;
 mod metrics;
 mod observe;

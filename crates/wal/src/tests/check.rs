@@ -14,7 +14,7 @@ struct Seen {
 }
 
 impl CheckVisitor for Seen {
-    fn entry(&mut self, group: u32, entry: LogEntry) -> Result<(), String> {
+    fn entry(&mut self, group: u32, entry: LogEntry) -> Result<(), Box<dyn std::error::Error>> {
         self.entries.push((group, entry.index));
         Ok(())
     }

@@ -31,7 +31,7 @@ impl BodyCipher for Reversing {
 struct Collector(Vec<LogEntry>);
 
 impl CheckVisitor for Collector {
-    fn entry(&mut self, _: u32, entry: LogEntry) -> Result<(), String> {
+    fn entry(&mut self, _: u32, entry: LogEntry) -> Result<(), Box<dyn std::error::Error>> {
         self.0.push(entry);
         Ok(())
     }

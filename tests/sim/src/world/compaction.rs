@@ -4,7 +4,7 @@
 //! flushes the engine at the chosen step, and the process is killed right after.
 
 use super::{Deferred, World};
-use quorate_sabotage::{Rare, always, has_taken};
+use quorate_sabotage::{Failpoint, always, has_taken};
 use std::time::Duration;
 
 /// Long enough for a purge to reach the WAL, but much shorter than the engine's flush interval.
@@ -23,11 +23,11 @@ pub(super) enum CompactionStep {
 
 impl CompactionStep {
     /// The failpoint that marks this step, followed by those needed to reach it.
-    fn paths(self) -> &'static [Rare] {
+    fn paths(self) -> &'static [Failpoint] {
         match self {
-            CompactionStep::BeforeCheckpoint => &[Rare::FlushBeforeCheckpoint],
-            CompactionStep::AfterRecords => &[Rare::FlushAfterCompaction, Rare::LooseKeysLater],
-            CompactionStep::LogPurged => &[Rare::SnapshotBeforePurge, Rare::LogPurge],
+            CompactionStep::BeforeCheckpoint => &[Failpoint::FlushBeforeCheckpoint],
+            CompactionStep::AfterRecords => &[Failpoint::FlushAfterCompaction, Failpoint::LooseKeysLater],
+            CompactionStep::LogPurged => &[Failpoint::SnapshotBeforePurge, Failpoint::LogPurge],
         }
     }
 

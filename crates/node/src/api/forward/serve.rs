@@ -84,7 +84,7 @@ async fn dispatch(local: &LocalKeyspace, kind: Kind) -> Result<CallReply, Error>
         }
         Kind::ArchiveDiff(request) => match local.archive_diff(request).await? {
             Ok(response) => CallReply { archive_diff: Some(response), ..reply(local.header()) },
-            Err(archive_refusal) => CallReply { archive_refusal, ..reply(local.header()) },
+            Err(refusal) => CallReply { archive_refusal: refusal.to_string(), ..reply(local.header()) },
         },
     })
 }

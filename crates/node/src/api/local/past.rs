@@ -8,7 +8,7 @@ use crate::common::error::Error;
 use crate::fleet::{Period, Replayed};
 use crate::keyspace::browse::{self, Query};
 use crate::keyspace::validate;
-use crate::snapshot::archive_reader::{Moment, NO_BACKUP};
+use crate::snapshot::archive_reader::{ArchiveRefusal, Moment, NO_BACKUP};
 use crate::timeline::history;
 use quorate_core::{Caller, RangeRequest, Revision, View, check_embedded_key};
 use quorate_proto::etcdserverpb as pb;
@@ -60,7 +60,7 @@ impl LocalKeyspace {
     }
 
     /// The inner error tells the client why the backup cannot be read.
-    pub async fn archive_diff(&self, request: DiffRequest) -> Result<Result<DiffResponse, String>, Error> {
+    pub async fn archive_diff(&self, request: DiffRequest) -> Result<Result<DiffResponse, ArchiveRefusal>, Error> {
         let outcome = self.diff_from_archive(request, None).await;
         self.answer(outcome, |response, header, progress| {
             response.header = Some(header);
@@ -72,7 +72,7 @@ impl LocalKeyspace {
     pub async fn archive_read(
         &self,
         request: ArchiveReadRequest,
-    ) -> Result<Result<ArchiveReadResponse, String>, Error> {
+    ) -> Result<Result<ArchiveReadResponse, ArchiveRefusal>, Error> {
         let outcome = Box::pin(self.read_archive(request)).await;
         self.answer(outcome, |response, header, progress| {
             response.header = Some(header);
@@ -84,7 +84,7 @@ impl LocalKeyspace {
         &self,
         outcome: Result<T, Unanswered>,
         set_progress: fn(&mut T, pb::ResponseHeader, ReplayProgress),
-    ) -> Result<Result<T, String>, Error> {
+    ) -> Result<Result<T, ArchiveRefusal>, Error> {
         match outcome {
             Ok(response) => Ok(Ok(response)),
             Err(Unanswered::Replaying(progress)) => {
@@ -92,7 +92,7 @@ impl LocalKeyspace {
                 set_progress(&mut response, wire::header(self.header()), progress);
                 Ok(Ok(response))
             }
-            Err(Unanswered::Refused(reason)) => Ok(Err(reason)),
+            Err(Unanswered::Refused(reason)) => Ok(Err(ArchiveRefusal(reason))),
             Err(Unanswered::Failed(error)) => Err(error),
         }
     }

@@ -13,6 +13,7 @@ pub fn header(header: Header) -> pb::ResponseHeader {
         member_id: header.member_id.get(),
         revision: header.revision.get(),
         raft_term: header.raft_term.get(),
+        leader_id: 0,
     }
 }
 

@@ -38,6 +38,7 @@ pub fn status_code(error: &Error) -> Code {
         | Error::LearnerNotReady
         | Error::TooManyLearners
         | Error::BadLeaderTransferee
+        | Error::InvalidConfig(_)
         | Error::NotCapable => Code::FailedPrecondition,
         Error::TooManyWaiting
         | Error::TooManyHeavy

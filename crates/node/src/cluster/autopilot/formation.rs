@@ -51,7 +51,7 @@ pub(super) fn members(survey: &Survey) -> impl Iterator<Item = (&Address, &pb::M
 pub(super) fn decide(me: u64, survey: &Survey) -> Decision {
     match members(survey).next() {
         Some((address, member)) => join(me, survey, address, member.cluster_id),
-        None => form(me, survey).unwrap_or_else(Decision::Wait),
+        None => form(me, survey).unwrap_or_else(|obstacle| Decision::Wait(obstacle.to_string())),
     }
 }
 
@@ -74,11 +74,33 @@ fn join(me: u64, survey: &Survey, first: &Address, cluster_id: u64) -> Decision 
     }
 }
 
-fn form(me: u64, survey: &Survey) -> Result<Decision, String> {
+/// Why the candidates cannot form a cluster now.
+#[derive(Debug, thiserror::Error)]
+enum Obstacle {
+    #[error("found {found} of the {size} members that a new cluster needs")]
+    TooFew { found: usize, size: usize },
+    #[error(
+        "a new cluster forms only when every address responds, because any of them may hold data: {}",
+        .failures.join("; ")
+    )]
+    Silent { failures: Vec<String> },
+    #[error("{address} sent a response that this version does not understand")]
+    UnknownResponse { address: Address },
+    #[error(
+        "no member of the cluster responds, and {address} has seen one before or runs with \
+         --initial-cluster-state existing; to start a new, empty cluster, drop that flag and empty every \
+         data directory"
+    )]
+    ExpectsCluster { address: Address },
+    #[error("{address} advertises {url}, which leads to another member; each needs its own URL")]
+    SharedUrl { address: Address, url: String },
+}
+
+fn form(me: u64, survey: &Survey) -> Result<Decision, Obstacle> {
     let candidates = unanimous_candidates(survey)?;
     let size = candidates.values().map(|c| c.description.cluster_size as usize).max().unwrap_or_default();
     if candidates.len() < size {
-        return Err(format!("found {} of the {size} members that a new cluster needs", candidates.len()));
+        return Err(Obstacle::TooFew { found: candidates.len(), size });
     }
     let voted_for = |id: &u64| candidates.get(id).map(|c| c.state.voted_for).filter(|founder| *founder != 0);
     // Votes go to lower IDs, so every chain ends. `take` guards against a malformed response.
@@ -98,35 +120,26 @@ fn form(me: u64, survey: &Survey) -> Result<Decision, String> {
 }
 
 /// The candidates by ID, provided that nothing suggests an existing cluster or a misconfiguration.
-fn unanimous_candidates(survey: &Survey) -> Result<BTreeMap<u64, Candidate<'_>>, String> {
+fn unanimous_candidates(survey: &Survey) -> Result<BTreeMap<u64, Candidate<'_>>, Obstacle> {
     let failures: Vec<_> =
         survey.iter().filter_map(|(address, r)| Some(format!("{address}: {}", r.as_ref().err()?))).collect();
     if !failures.is_empty() {
-        return Err(format!(
-            "a new cluster forms only when every address responds, because any of them may hold data: {}",
-            failures.join("; ")
-        ));
+        return Err(Obstacle::Silent { failures });
     }
     let mut candidates = BTreeMap::new();
     for (address, description) in survey.iter().filter_map(|(address, r)| Some((address, r.as_ref().ok()?))) {
         let Some(State::Candidate(state)) = &description.state else {
-            return Err(format!("{address} sent a response that this version does not understand"));
+            return Err(Obstacle::UnknownResponse { address: address.clone() });
         };
         if state.expects_cluster {
-            return Err(format!(
-                "no member of the cluster responds, and {address} has seen one before or runs with \
-                 --initial-cluster-state existing; to start a new, empty cluster, drop that flag and empty every \
-                 data directory"
-            ));
+            return Err(Obstacle::ExpectsCluster { address: address.clone() });
         }
         for url in &description.peer_urls {
             let owner = survey.get(&Address::of(url)).and_then(|response| response.as_ref().ok());
             if owner.is_none_or(|owner| {
                 (owner.member_id, &owner.peer_urls) != (description.member_id, &description.peer_urls)
             }) {
-                return Err(format!(
-                    "{address} advertises {url}, which leads to another member; each needs its own URL"
-                ));
+                return Err(Obstacle::SharedUrl { address: address.clone(), url: url.clone() });
             }
         }
         candidates.insert(description.member_id, Candidate { description, state });

@@ -67,8 +67,8 @@ pub(super) enum RpcError {
     Node(#[from] Error),
 }
 
-pub(super) fn rejected(reason: impl Into<String>) -> RpcError {
-    RpcError::Rejected(reason.into())
+pub(super) fn rejected(reason: impl ToString) -> RpcError {
+    RpcError::Rejected(reason.to_string())
 }
 
 /// This process's side of autopilot calls.
@@ -262,7 +262,7 @@ mod tests {
         let config = Config { initial_cluster_token: cluster_token.into(), ..Config::default() };
         let env: Arc<dyn Env> = Arc::new(OsEnv::new());
         let options = NodeOptions { autopilot: Some(autopilot), ..NodeOptions::default() };
-        Rpc::new(&Settings::new(config, options, false).unwrap(), &env).unwrap()
+        Rpc::new(&Settings::new(Config { options, ..config }, false).unwrap(), &env).unwrap()
     }
 
     #[test]

@@ -110,7 +110,7 @@ impl KeyspaceAdmin {
                     record.replicas.push(Replica { id: replica_id, member_id, ..Replica::default() });
                     record.restore = Some(Restore { replica_id, upload_id });
                 } else {
-                    placement::check(&record, edit.base, &survey).map_err(KeyspaceError::Placement)?;
+                    placement::check(&record, edit.base, &survey)?;
                     for member_id in placement::founders(&record, edit.base, &survey, &Loads::of(edit.base, &survey)) {
                         record.replicas.push(Replica { id: edit.allocate()?, member_id, ..Replica::default() });
                     }
@@ -143,7 +143,7 @@ impl KeyspaceAdmin {
                     ));
                 }
                 if has_new_zones || settings::replicas_wanted(&new) > settings::replicas_wanted(old) {
-                    placement::check(&new, edit.base, &survey).map_err(KeyspaceError::Placement)?;
+                    placement::check(&new, edit.base, &survey)?;
                 }
                 edit.put(&new);
                 Ok(())

@@ -77,7 +77,6 @@ impl Starter {
             cluster_id: keyspace_cluster_id(self.default.cluster_id, record.id),
             member: self.storage.member,
             config: &config,
-            node_options: &self.storage.config.options,
             cluster_store: Some(self.default.group.state.store.clone()),
             env,
             peers: self.default.group.peers().clone(),

@@ -4,10 +4,12 @@
 pub(crate) mod loads;
 
 use crate::cluster::catalog::Catalog;
+use crate::fleet::error::KeyspaceError;
 use crate::fleet::settings;
 use crate::fleet::survey::Survey;
 use loads::Loads;
 use quorate_proto::fleet_v1::KeyspaceRecord;
+use std::fmt;
 
 /// The members that are up and may hold a replica of the keyspace.
 pub(super) fn eligible<'a>(
@@ -31,8 +33,44 @@ fn has_replica(record: &KeyspaceRecord, member: u64) -> bool {
     record.replicas.iter().any(|replica| replica.member_id == member)
 }
 
+/// A keyspace cannot have all its replicas.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("cannot place {wanted} replicas of keyspace {keyspace:?}: {shortage}")]
+pub(crate) struct Unplaceable {
+    keyspace: String,
+    wanted: usize,
+    shortage: Shortage,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Shortage {
+    DiskSpace { members: Vec<String> },
+    Members { available: usize, zones: Vec<String> },
+}
+
+impl fmt::Display for Shortage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::DiskSpace { members } => write!(f, "there is not enough disk space on {}", members.join(", ")),
+            Self::Members { available, zones } => {
+                let zones = if zones.is_empty() { String::new() } else { format!(" in zones {}", zones.join(", ")) };
+                match available {
+                    1 => write!(f, "1 member{zones} is up and not draining"),
+                    _ => write!(f, "{available} members{zones} are up and not draining"),
+                }
+            }
+        }
+    }
+}
+
+impl From<Unplaceable> for KeyspaceError {
+    fn from(error: Unplaceable) -> Self {
+        Self::Placement(error.to_string())
+    }
+}
+
 /// Explains why the keyspace cannot have all its replicas, if it cannot.
-pub(crate) fn check(record: &KeyspaceRecord, catalog: &Catalog, survey: &Survey) -> Result<(), String> {
+pub(crate) fn check(record: &KeyspaceRecord, catalog: &Catalog, survey: &Survey) -> Result<(), Unplaceable> {
     let wanted = settings::replicas_wanted(record);
     let bytes = copy_bytes(record, survey);
     let is_full = |id: &u64| !has_replica(record, *id) && !survey.has_disk_space(*id, bytes);
@@ -41,18 +79,12 @@ pub(crate) fn check(record: &KeyspaceRecord, catalog: &Catalog, survey: &Survey)
         return Ok(());
     }
     let available = full.len() + with_space.len();
-    let failure = format!("cannot place {wanted} replicas of keyspace {:?}", record.name);
-    if available >= wanted {
-        let names: Vec<_> = full.into_iter().map(|id| survey.name(id)).collect();
-        return Err(format!("{failure}: there is not enough disk space on {}", names.join(", ")));
-    }
-    let zones = match settings::zones(record) {
-        [] => String::new(),
-        zones => format!(" in zones {}", zones.join(", ")),
+    let shortage = if available >= wanted {
+        Shortage::DiskSpace { members: full.into_iter().map(|id| survey.name(id)).collect() }
+    } else {
+        Shortage::Members { available, zones: settings::zones(record).to_vec() }
     };
-    let members =
-        if available == 1 { format!("1 member{zones} is") } else { format!("{available} members{zones} are") };
-    Err(format!("{failure}: {members} up and not draining"))
+    Err(Unplaceable { keyspace: record.name.clone(), wanted, shortage })
 }
 
 /// How many of `holders` are in the zone of `member`. Members without a zone share none.

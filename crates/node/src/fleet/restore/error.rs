@@ -1,6 +1,7 @@
 //! Why a keyspace cannot be restored. The API reports it as [`Error::Fatal`].
 
 use crate::common::error::Error;
+use crate::snapshot::archive_reader::ArchiveError;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RestoreError {
@@ -16,8 +17,8 @@ pub(crate) enum RestoreError {
     Interrupted,
     #[error("no keyspace is being restored")]
     NotBegun,
-    #[error("{0}")]
-    Archive(String),
+    #[error(transparent)]
+    Archive(ArchiveError),
     #[error("its log does not continue the survivor's, so a copy of this cluster may have written it")]
     OtherLog,
     #[error("the survivor's log is more recent")]

@@ -41,7 +41,7 @@ impl ClusterReplay {
     /// `revision_bump` applies to every keyspace; see [`Restore`](crate::Restore).
     ///
     /// # Errors
-    /// [`Error::Fatal`] if the configuration is invalid.
+    /// [`Error::InvalidConfig`] if the configuration is invalid.
     pub fn new(default: Replay, revision_bump: u64) -> Result<Self, Error> {
         Ok(Self {
             members: configured_members(default.config())?.into_keys().map(MemberId::get).collect(),

@@ -112,7 +112,8 @@ pub(crate) fn drain_progress(catalog: &Catalog, survey: &Survey, members: &[u64]
         if is_draining {
             let no_leader =
                 || survey.leader(record).is_none().then(|| format!("keyspace {:?} has no leader", record.name));
-            progress.problems.extend(placement::check(record, catalog, survey).err().or_else(no_leader));
+            let unplaceable = placement::check(record, catalog, survey).err().map(|error| error.to_string());
+            progress.problems.extend(unplaceable.or_else(no_leader));
         }
     }
     progress.keyspaces.sort();

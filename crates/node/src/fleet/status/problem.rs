@@ -1,5 +1,6 @@
 //! What can be wrong with a keyspace, and how an operator is told.
 
+use crate::fleet::placement::Unplaceable;
 use quorate_core::MemberId;
 use quorate_proto::quorate_v1::KeyspaceAlarm;
 
@@ -33,7 +34,7 @@ pub(super) enum Problem {
     Removed { member: String },
 
     #[error("{0}")]
-    Unplaceable(String),
+    Unplaceable(Unplaceable),
     #[error("the replica on {member} is outside the allowed zones")]
     OutsideZones { member: String },
 

@@ -3,6 +3,7 @@
 
 use crate::cluster::membership;
 use crate::common::config::Config;
+use crate::common::error::Error;
 use crate::keyspace::Group;
 use parking_lot::Mutex;
 use quorate_core::{MemberId, Term};
@@ -16,6 +17,23 @@ const PERMIT_TTL: Duration = Duration::from_secs(60);
 /// How long a new leader waits before granting a permit. By then the holder of a predecessor's permit has stopped and
 /// shows as inactive.
 const LEADER_TENURE_MIN: Duration = Duration::from_secs(5);
+
+/// Why a member gets no permit.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Denial {
+    #[error("the leader is not known, or has no quorum")]
+    NoLeader,
+    #[error("the leader is quarantined")]
+    Quarantined,
+    #[error("the leader was elected too recently")]
+    NewLeader,
+    #[error("member {0:x} is inactive; a rebuild would take a second member offline")]
+    Inactive(MemberId),
+    #[error("member {0:x} is rebuilding; only one member may rebuild at a time")]
+    Taken(MemberId),
+    #[error(transparent)]
+    Membership(#[from] Error),
+}
 
 /// Tracks the permit that this member granted as leader.
 #[derive(Default)]
@@ -31,23 +49,23 @@ struct State {
 }
 
 impl RebuildPermit {
-    /// Requests a permit for `member`. The error is the reason for the rejection, which may be temporary.
-    pub(crate) async fn request(&self, group: &Group, member: MemberId, config: &Config) -> Result<(), String> {
+    /// Requests a permit for `member`. A denial may be temporary.
+    pub(crate) async fn request(&self, group: &Group, member: MemberId, config: &Config) -> Result<(), Denial> {
         if group.linearize().await.is_err() || !group.role().is_leader {
-            return Err("the leader is not known, or has no quorum".into());
+            return Err(Denial::NoLeader);
         }
         if group.state.quarantine_reason().is_some() {
-            return Err("the leader is quarantined".into());
+            return Err(Denial::Quarantined);
         }
-        let others = membership::data_members(group).map_err(|error| error.to_string())?;
+        let others = membership::data_members(group)?;
         let is_active = membership::active(group, config);
         if let Some(absent) = others.iter().map(|other| other.id).find(|id| *id != member && !is_active(*id)) {
-            return Err(format!("member {absent:x} is inactive; a rebuild would take a second member offline"));
+            return Err(Denial::Inactive(absent));
         }
         self.grant(member, group.role().term, Instant::now())
     }
 
-    fn grant(&self, member: MemberId, term: Term, now: Instant) -> Result<(), String> {
+    fn grant(&self, member: MemberId, term: Term, now: Instant) -> Result<(), Denial> {
         let mut state = self.state.lock();
         let since = match state.leading {
             Some((led, since)) if led == term => since,
@@ -57,12 +75,10 @@ impl RebuildPermit {
             }
         };
         if now - since < LEADER_TENURE_MIN {
-            return Err("the leader was elected too recently".into());
+            return Err(Denial::NewLeader);
         }
         match state.granted {
-            Some((other, at)) if other != member && now - at < PERMIT_TTL => {
-                Err(format!("member {other:x} is rebuilding; only one member may rebuild at a time"))
-            }
+            Some((other, at)) if other != member && now - at < PERMIT_TTL => Err(Denial::Taken(other)),
             Some(_) | None => {
                 state.granted = Some((member, now));
                 Ok(())

@@ -114,7 +114,7 @@ impl Leading {
         self.stuck_ticks = if is_stuck { self.stuck_ticks.saturating_add(1) } else { 0 };
         self.is_withdrawn = raft.is_leaving || self.stuck_ticks > STUCK_TICKS_MAX;
         self.idle_ticks = self.idle_ticks.saturating_add(1);
-        let is_idle = self.idle_ticks >= IDLE_TICKS_MIN || rarely!(Failpoint::EarlyQuiescence);
+        let is_idle = self.idle_ticks >= IDLE_TICKS_MIN || rarely!(EarlyQuiescence);
         self.is_quiescent = is_idle && !is_waiting && self.is_vouching() && self.is_settled();
     }
 

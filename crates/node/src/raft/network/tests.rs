@@ -1,6 +1,7 @@
 use super::*;
 use crate::common::ids::Recipient;
 use crate::env::{Env, OsEnv};
+use crate::peer::error::AppendFailure;
 use crate::peer::{Identity, PeerService, serve};
 use futures::StreamExt;
 use openraft::raft::AppendError;
@@ -51,7 +52,7 @@ impl PeerService for SlowPeer {
     fn appends(
         &self,
         _: Recipient,
-        reply: Box<dyn Fn(u64, Result<pb::AppendReply, String>) + Send>,
+        reply: Box<dyn Fn(u64, Result<pb::AppendReply, AppendFailure>) + Send>,
     ) -> Option<mpsc::Sender<(u64, pb::Append)>> {
         let (sender, mut appends) = mpsc::channel(16);
         tokio::spawn(async move {

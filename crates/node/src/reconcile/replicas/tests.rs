@@ -245,7 +245,7 @@ fn a_replica_goes_only_where_it_fits() {
     assert_eq!(placement::check(model.record(id), &model.catalog, &model.survey()), Ok(()), "it is on member 1");
     model.set_draining(1, true);
     assert_eq!((model.holders(id), model.copies), (vec![1], 0));
-    let problem = placement::check(model.record(id), &model.catalog, &model.survey()).unwrap_err();
+    let problem = placement::check(model.record(id), &model.catalog, &model.survey()).unwrap_err().to_string();
     assert!(problem.ends_with("there is not enough disk space on 2, 3"), "{problem}");
     model.spare_disk_bytes.insert(3, 1100);
     assert_eq!(model.holders(id), [3]);

@@ -10,6 +10,7 @@ use crate::recovery::plan::restore::{plan_restore, restored_timeline};
 use crate::recovery::plan::{Plan, Take, blocked};
 use crate::recovery::rpc::BULK_TIMEOUT;
 use crate::recovery::steps::Steps;
+use crate::snapshot::archive_reader::ArchiveError;
 use futures::future::join_all;
 use quorate_proto::fleet_v1::recovery_request::Step;
 use quorate_proto::fleet_v1::{Fetch, FetchOutcome, MemberAddress};
@@ -41,7 +42,8 @@ impl ArchiveCalls {
             }
         }
         let Some(reader) = self.archive.reader().filter(|_| !plan.response.keyspaces.is_empty()) else { return };
-        let unreadable = |error: &str| format!("the backup may have later writes, but cannot be read: {error}");
+        let unreadable =
+            |error: &ArchiveError| format!("the backup may have later writes, but cannot be read: {error}");
         let history = match reader.own_history().await {
             Ok(history) => history,
             Err(error) => return plan.response.warnings.push(unreadable(&error)),
@@ -55,8 +57,8 @@ impl ArchiveCalls {
         for batch in open.chunks(READS_MAX) {
             let reads: Vec<_> = batch.iter().map(|(keyspace, _)| keyspace.log.end()).collect();
             let ends = match &outage {
-                None => join_all(reads).await,
-                Some(error) => vec![Err(String::clone(error)); batch.len()],
+                None => join_all(reads).await.into_iter().map(|end| end.map_err(Arc::new)).collect(),
+                Some(error) => vec![Err(Arc::clone(error)); batch.len()],
             };
             if ends.iter().all(Result::is_err) {
                 outage = ends[0].clone().err();
@@ -86,14 +88,15 @@ impl ArchiveCalls {
                 self.config.name
             ))
         })?;
-        reader.check_url(&request.from_url).map_err(KeyspaceError::Invalid)?;
+        reader.check_url(&request.from_url).map_err(|error| KeyspaceError::Invalid(error.to_string()))?;
         let named = match &request.keep[..] {
             [] => None,
             [timeline] if !timeline.trim().is_empty() => Some(timeline.trim()),
             _ => return Err(KeyspaceError::Invalid("with --from, --keep takes one timeline of the backup".into())),
         };
         let prefix = named.or(restored_timeline(picture, usual)).unwrap_or_default();
-        let history = reader.earlier_history(prefix).await.map_err(KeyspaceError::Invalid)?;
+        let history =
+            reader.earlier_history(prefix).await.map_err(|error| KeyspaceError::Invalid(error.to_string()))?;
         plan_restore(picture, usual, &history, named.is_some(), self.env.wall_clock_ms())
     }
 

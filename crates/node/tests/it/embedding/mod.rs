@@ -1,5 +1,6 @@
 //! The embedding API: `Node::open`, the builder and `Keyspace`.
 
+mod config;
 mod growth;
 mod lifecycle;
 mod sole_voter;

@@ -11,7 +11,7 @@ pub async fn top(ctx: &RequestContext, _: TopRequest) -> Rpc<TopResponse> {
     let mut response = ctx.budgets.activity(ctx.system.keyspace_name());
     let members = ctx.system.cluster_activity().await.map_err(status)?;
     for (member, encoded) in members.into_iter().filter(|(member, _)| member.id != ctx.system.member_id()) {
-        let merged = member.state.and_then(|_| {
+        let merged = member.state.map_err(|error| error.to_string()).and_then(|_| {
             let encoded = encoded.ok_or("it is starting, or runs a version that does not count its load")?;
             response.merge(encoded).map_err(|error| error.to_string())
         });

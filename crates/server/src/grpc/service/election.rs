@@ -6,6 +6,7 @@ use super::concurrency::{Waiter, Watch, created_at, keys_of, oldest, op, rewrite
 use super::kv;
 use crate::grpc::context::RequestContext;
 use crate::grpc::convert;
+use crate::grpc::leader_id::with_leader;
 use crate::grpc::session::Session;
 use crate::grpc::stream::{Outbox, ResponseStream, body};
 use crate::request::status::unknown;
@@ -179,5 +180,5 @@ fn follow(ctx: &RequestContext, key: Bytes, seen: i64) -> Phase {
 
 fn send(ctx: &RequestContext, revision: i64, kv: KeyValue, out: &mut Outbox) {
     let header = pb::ResponseHeader { revision, ..convert::header(ctx.keyspace().header()) };
-    out.push(&LeaderResponse { header: Some(header), kv: Some(kv) });
+    out.push(&LeaderResponse { header: Some(with_leader(header, ctx.keyspace())), kv: Some(kv) });
 }

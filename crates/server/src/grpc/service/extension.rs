@@ -49,6 +49,6 @@ pub fn member(health: MemberHealth) -> pb::MemberHealth {
             errors: state.errors,
             ..identity
         },
-        Err(reason) => pb::MemberHealth { errors: vec![reason], ..identity },
+        Err(reason) => pb::MemberHealth { errors: vec![reason.to_string()], ..identity },
     }
 }

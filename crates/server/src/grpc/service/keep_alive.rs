@@ -3,6 +3,7 @@
 //! Requests that arrive while a batch is in flight form the next batch, however the client frames them. When a full
 //! batch is queued the stream is not read, and flow control slows the client down.
 
+use crate::grpc::leader_id::with_leader;
 use crate::grpc::session::Session;
 use crate::grpc::stream::{Outbox, ResponseStream, body};
 use crate::grpc::{convert, decode};
@@ -97,7 +98,7 @@ impl KeepAlives {
                 }
             }
         };
-        self.header = Some(convert::header(response.header));
+        self.header = Some(with_leader(convert::header(response.header), self.session.ctx.keyspace()));
         self.renewed = self.queued.drain(..response.body.len()).zip(response.body).collect();
         Ok(())
     }

@@ -29,8 +29,9 @@ mod watch;
 use super::call::{Call, Reply, UnaryCall};
 use super::context::RequestContext;
 use super::decode;
-use super::message::encode_with_leader;
-use super::stream::{bidi, leader_id, server_streaming};
+use super::leader_id::EtcdResponse;
+use super::message::encode;
+use super::stream::{bidi, server_streaming};
 use crate::request::method::{Method, unknown_method};
 use crate::request::status::unknown;
 use crate::transport::Body;
@@ -38,6 +39,7 @@ use bytes::{Bytes, BytesMut};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use prost::Message;
+use quorate_node::LocalKeyspace;
 use tonic::Status;
 
 /// What a unary handler returns.
@@ -63,13 +65,24 @@ impl<'a> Unary<'a> {
         A: Message + 'a,
         F: Future<Output = Rpc<A>> + Send + 'a,
     {
-        self.run_with(handler, |_| true)
+        self.run_with(handler, |_, _| {}, |_| true)
+    }
+
+    /// Runs one of etcd's methods, whose response names the leader.
+    fn run_etcd<Q, A, F>(self, handler: impl FnOnce(&'a RequestContext, Q) -> F) -> Rpc<Pending<'a>>
+    where
+        Q: Message + Default + 'static,
+        A: Message + EtcdResponse + 'a,
+        F: Future<Output = Rpc<A>> + Send + 'a,
+    {
+        self.run_with(handler, A::set_leader, |_| true)
     }
 
     /// `has_changed` tells from the response of a method that can write whether it did.
     fn run_with<Q, A, F>(
         self,
         handler: impl FnOnce(&'a RequestContext, Q) -> F,
+        set_leader: fn(&mut A, &LocalKeyspace),
         has_changed: fn(&A) -> bool,
     ) -> Rpc<Pending<'a>>
     where
@@ -78,14 +91,14 @@ impl<'a> Unary<'a> {
         F: Future<Output = Rpc<A>> + Send + 'a,
     {
         let can_write = self.method.can_write();
-        let keyspace = self.method.begins_with_header().then(|| self.ctx.keyspace());
+        let keyspace = self.ctx.keyspace();
         let reply = move |response: Rpc<A>| {
-            let response = response?;
+            let mut response = response?;
+            set_leader(&mut response, keyspace);
             let has_changed = can_write && has_changed(&response);
             let mut frame = BytesMut::new();
             // gRPC cannot frame 2 GiB. After a write, that must not look like a rejection.
-            encode_with_leader(&response, leader_id(keyspace), &mut frame)
-                .map_err(|failure| if has_changed { unknown(failure) } else { failure })?;
+            encode(&response, &mut frame).map_err(|failure| if has_changed { unknown(failure) } else { failure })?;
             Ok(Reply { frame: frame.freeze(), has_changed })
         };
         Ok(handler(self.ctx, decode(self.message)?).map(reply).boxed())
@@ -94,33 +107,33 @@ impl<'a> Unary<'a> {
 
 fn start(call: Unary<'_>) -> Rpc<Pending<'_>> {
     match call.method {
-        Method::Range => call.run(kv::range),
-        Method::Put => call.run(kv::put),
-        Method::DeleteRange => call.run(kv::delete_range),
-        Method::Txn => call.run_with(kv::txn, kv::has_changed),
-        Method::Compact => call.run(kv::compact),
-        Method::LeaseGrant => call.run(lease::lease_grant),
-        Method::LeaseRevoke => call.run(lease::lease_revoke),
-        Method::LeaseTimeToLive => call.run(lease::lease_time_to_live),
-        Method::LeaseLeases => call.run(lease::lease_leases),
+        Method::Range => call.run_etcd(kv::range),
+        Method::Put => call.run_etcd(kv::put),
+        Method::DeleteRange => call.run_etcd(kv::delete_range),
+        Method::Txn => call.run_with(kv::txn, EtcdResponse::set_leader, kv::has_changed),
+        Method::Compact => call.run_etcd(kv::compact),
+        Method::LeaseGrant => call.run_etcd(lease::lease_grant),
+        Method::LeaseRevoke => call.run_etcd(lease::lease_revoke),
+        Method::LeaseTimeToLive => call.run_etcd(lease::lease_time_to_live),
+        Method::LeaseLeases => call.run_etcd(lease::lease_leases),
         Method::Top => call.run(activity::top),
-        Method::AuthEnable => call.run(auth::auth_enable),
-        Method::AuthDisable => call.run(auth::auth_disable),
-        Method::AuthStatus => call.run(auth::auth_status),
-        Method::Authenticate => call.run(auth::authenticate),
-        Method::UserAdd => call.run(auth::user_add),
-        Method::UserDelete => call.run(auth::user_delete),
-        Method::UserChangePassword => call.run(auth::user_change_password),
-        Method::UserGrantRole => call.run(auth::user_grant_role),
-        Method::UserRevokeRole => call.run(auth::user_revoke_role),
-        Method::UserGet => call.run(auth::user_get),
-        Method::UserList => call.run(auth::user_list),
-        Method::RoleAdd => call.run(auth::role_add),
-        Method::RoleDelete => call.run(auth::role_delete),
-        Method::RoleGet => call.run(auth::role_get),
-        Method::RoleList => call.run(auth::role_list),
-        Method::RoleGrantPermission => call.run(auth::role_grant_permission),
-        Method::RoleRevokePermission => call.run(auth::role_revoke_permission),
+        Method::AuthEnable => call.run_etcd(auth::auth_enable),
+        Method::AuthDisable => call.run_etcd(auth::auth_disable),
+        Method::AuthStatus => call.run_etcd(auth::auth_status),
+        Method::Authenticate => call.run_etcd(auth::authenticate),
+        Method::UserAdd => call.run_etcd(auth::user_add),
+        Method::UserDelete => call.run_etcd(auth::user_delete),
+        Method::UserChangePassword => call.run_etcd(auth::user_change_password),
+        Method::UserGrantRole => call.run_etcd(auth::user_grant_role),
+        Method::UserRevokeRole => call.run_etcd(auth::user_revoke_role),
+        Method::UserGet => call.run_etcd(auth::user_get),
+        Method::UserList => call.run_etcd(auth::user_list),
+        Method::RoleAdd => call.run_etcd(auth::role_add),
+        Method::RoleDelete => call.run_etcd(auth::role_delete),
+        Method::RoleGet => call.run_etcd(auth::role_get),
+        Method::RoleList => call.run_etcd(auth::role_list),
+        Method::RoleGrantPermission => call.run_etcd(auth::role_grant_permission),
+        Method::RoleRevokePermission => call.run_etcd(auth::role_revoke_permission),
         Method::List => call.run(browse::list),
         Method::History => call.run(browse::history),
         Method::Diff => call.run(browse::diff),
@@ -130,17 +143,17 @@ fn start(call: Unary<'_>) -> Rpc<Pending<'_>> {
         Method::ArchiveDiff => call.run(past::archive_diff),
         Method::Changes => call.run(past::changes),
         Method::ArchiveRead => call.run(past::archive_read),
-        Method::MemberList => call.run(cluster::member_list),
-        Method::MemberAdd => call.run(cluster::member_add),
-        Method::MemberRemove => call.run(cluster::member_remove),
-        Method::MemberUpdate => call.run(cluster::member_update),
-        Method::MemberPromote => call.run(cluster::member_promote),
+        Method::MemberList => call.run_etcd(cluster::member_list),
+        Method::MemberAdd => call.run_etcd(cluster::member_add),
+        Method::MemberRemove => call.run_etcd(cluster::member_remove),
+        Method::MemberUpdate => call.run_etcd(cluster::member_update),
+        Method::MemberPromote => call.run_etcd(cluster::member_promote),
         Method::MemberZone => call.run(diagnostics::member_zone),
         Method::MemberReport => call.run(diagnostics::member_report),
-        Method::Campaign => call.run(election::campaign),
-        Method::Proclaim => call.run(election::proclaim),
-        Method::Leader => call.run(election::leader),
-        Method::Resign => call.run(election::resign),
+        Method::Campaign => call.run_etcd(election::campaign),
+        Method::Proclaim => call.run_etcd(election::proclaim),
+        Method::Leader => call.run_etcd(election::leader),
+        Method::Resign => call.run_etcd(election::resign),
         Method::ClusterHealth => call.run(extension::cluster_health),
         Method::MaintenanceProgress => call.run(extension::maintenance_progress),
         Method::KeyspaceRecover => call.run(fleet::keyspace_recover),
@@ -151,15 +164,15 @@ fn start(call: Unary<'_>) -> Rpc<Pending<'_>> {
         Method::KeyspaceDelete => call.run(keyspaces::keyspace_delete),
         Method::KeyspaceList => call.run(keyspaces::keyspace_list),
         Method::MemberDrain => call.run(keyspaces::member_drain),
-        Method::Lock => call.run(lock::lock),
-        Method::Unlock => call.run(lock::unlock),
-        Method::Status => call.run(maintenance::member_status),
-        Method::Alarm => call.run(maintenance::alarm),
-        Method::Defragment => call.run(maintenance::defragment),
-        Method::Hash => call.run(maintenance::hash),
-        Method::HashKv => call.run(maintenance::hash_kv),
-        Method::MoveLeader => call.run(maintenance::move_leader),
-        Method::Downgrade => call.run(maintenance::downgrade),
+        Method::Lock => call.run_etcd(lock::lock),
+        Method::Unlock => call.run_etcd(lock::unlock),
+        Method::Status => call.run_etcd(maintenance::member_status),
+        Method::Alarm => call.run_etcd(maintenance::alarm),
+        Method::Defragment => call.run_etcd(maintenance::defragment),
+        Method::Hash => call.run_etcd(maintenance::hash),
+        Method::HashKv => call.run_etcd(maintenance::hash_kv),
+        Method::MoveLeader => call.run_etcd(maintenance::move_leader),
+        Method::Downgrade => call.run_etcd(maintenance::downgrade),
         Method::ClusterOverview => call.run(overview::cluster_overview),
         Method::Recover => call.run(recovery::recover),
         Method::TrashList => call.run(recovery::trash_list),

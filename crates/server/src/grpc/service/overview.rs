@@ -105,7 +105,7 @@ fn observe(health: &MemberHealth, report: Report) -> MemberObservation {
             // Alarms are findings of their own.
             observed.errors = without_alarms(&state.errors);
         }
-        Err(reason) => observed.liveness = Liveness::Down(reason.clone()),
+        Err(reason) => observed.liveness = Liveness::Down(reason.to_string()),
     }
     observed
 }

@@ -15,10 +15,10 @@ pub async fn changes(ctx: &RequestContext, request: pb::ChangesRequest) -> Rpc<p
 
 pub async fn archive_diff(ctx: &RequestContext, request: pb::DiffRequest) -> Rpc<pb::DiffResponse> {
     let outcome = ctx.execute(request, |keyspace, request| async move { keyspace.archive_diff(request).await }).await?;
-    outcome.map_err(Status::failed_precondition)
+    outcome.map_err(|refusal| Status::failed_precondition(refusal.to_string()))
 }
 
 pub async fn archive_read(ctx: &RequestContext, request: pb::ArchiveReadRequest) -> Rpc<pb::ArchiveReadResponse> {
     let outcome = ctx.execute(request, |keyspace, request| async move { keyspace.archive_read(request).await }).await?;
-    outcome.map_err(Status::failed_precondition)
+    outcome.map_err(|refusal| Status::failed_precondition(refusal.to_string()))
 }

@@ -1,6 +1,7 @@
 //! The Watch service. Each client stream maps to one watch stream of the node. Events are not buffered here: the node's
 //! queue is limited, and the next message is pulled only after the client has taken the previous one.
 
+use crate::grpc::leader_id::with_leader;
 use crate::grpc::request_keys::RequestKeys;
 use crate::grpc::session::Session;
 use crate::grpc::stream::{Outbox, ResponseStream, body};
@@ -188,7 +189,11 @@ impl WatchResponses {
 
     fn response(&self, watch_id: i64, revision: Revision) -> pb::WatchResponse {
         let header = self.session.ctx.keyspace().header_at(revision);
-        pb::WatchResponse { header: Some(convert::header(header)), watch_id, ..Default::default() }
+        pb::WatchResponse {
+            header: Some(with_leader(convert::header(header), self.session.ctx.keyspace())),
+            watch_id,
+            ..Default::default()
+        }
     }
 
     fn send(&mut self, message: WatchMessage, out: &mut Outbox) {

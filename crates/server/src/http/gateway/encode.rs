@@ -11,6 +11,9 @@ use serde::ser::{Serialize, SerializeMap, Serializer};
 use serde_json::ser::{CharEscape, CompactFormatter, Formatter};
 use std::io::{self, Write};
 
+/// The gateway of etcd up to 3.7 does not have this field.
+const GRPC_ONLY_FIELD: &str = "etcdserverpb.ResponseHeader.leader_id";
+
 /// Appends `value` as JSON, formatted as by Go's `encoding/json`.
 pub fn append(value: &impl Serialize, out: &mut Vec<u8>) {
     // Neither the gateway's types nor writing to a Vec can fail.
@@ -26,7 +29,9 @@ impl Serialize for Message<'_> {
         let mut map = serializer.serialize_map(None)?;
         let mut previous = None;
         while let (start, Some((number, value))) = (rest, next_field(&mut rest)) {
-            let Some(field) = descriptor.get_field(number) else { continue };
+            let Some(field) = descriptor.get_field(number).filter(|field| field.full_name() != GRPC_ONLY_FIELD) else {
+                continue;
+            };
             if !field.is_list() {
                 map.serialize_entry(field.name(), &Value(&field.kind(), value))?;
             } else if previous != Some(number) {

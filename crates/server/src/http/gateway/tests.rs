@@ -200,7 +200,7 @@ fn a_stream_error_has_gos_escapes() {
 
 #[test]
 fn responses_are_encoded_as_in_etcd() {
-    let header = pb::ResponseHeader { cluster_id: u64::MAX, member_id: 1, revision: -1, raft_term: 0 };
+    let header = pb::ResponseHeader { cluster_id: u64::MAX, member_id: 1, revision: -1, raft_term: 0, leader_id: 1 };
     let kv =
         |key: &'static str| quorate_proto::mvccpb::KeyValue { key: key.into(), mod_revision: 5, ..Default::default() };
     let response =

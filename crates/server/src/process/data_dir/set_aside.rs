@@ -6,12 +6,13 @@
 use super::layout::{DirId, Layout, WAL};
 use super::{files, reset};
 use quorate_node::env::{Env, OsEnv};
-use quorate_node::{Config, Error, Keyring, NodeOptions};
+use quorate_node::{Config, Error, Keyring};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// Runs after [`prepare`](super::prepare), and before the node converts the current data. Does nothing without a key.
-pub(crate) async fn encrypt(config: &Config, options: &NodeOptions) -> Result<(), Error> {
+pub(crate) async fn encrypt(config: &Config) -> Result<(), Error> {
+    let options = &config.options;
     let Some(keyring) = &options.encryption else { return Ok(()) };
     // The node reports an unusable directory or a corrupt identity.
     let Ok(current) = DirId::of(&config.data_dir) else { return Ok(()) };

@@ -39,21 +39,12 @@ impl Drop for FlushGuard {
 /// # Errors
 /// [`StartError::Config`] if a log file cannot be opened; [`StartError::Process`] if a thread cannot be started.
 pub fn start(config: &ServerConfig) -> Result<FlushGuard, StartError> {
-    let format = match config.log_format {
-        LogFormat::Json => Format::Json,
-        LogFormat::Text => Format::Text,
-    };
-    start_with(open(config)?, config.log_level, format)
-}
-
-/// Like [`start`], but writes etcd's JSON keys instead of `config.log_format`.
-pub fn start_in_etcd_format(config: &ServerConfig) -> Result<FlushGuard, StartError> {
-    start_with(open(config)?, config.log_level, Format::EtcdJson)
+    start_with(open(config)?, config.log_level, config.log_format)
 }
 
 /// Initializes logging as JSON lines on standard error, for commands that have no log options.
 pub fn start_on_stderr(debug: bool) -> Result<FlushGuard, StartError> {
-    start_with(vec![Output::Stderr], if debug { Level::DEBUG } else { Level::INFO }, Format::Json)
+    start_with(vec![Output::Stderr], if debug { Level::DEBUG } else { Level::INFO }, LogFormat::Json)
 }
 
 fn queues() -> &'static [Queue] {
@@ -90,14 +81,7 @@ pub fn print_exit_reason(reason: &str) {
     }
 }
 
-/// Separate from [`LogFormat`], which is public and exhaustive and so cannot gain a variant.
-enum Format {
-    Json,
-    Text,
-    EtcdJson,
-}
-
-fn start_with(outputs: Vec<Output>, level: Level, format: Format) -> Result<FlushGuard, StartError> {
+fn start_with(outputs: Vec<Output>, level: Level, format: LogFormat) -> Result<FlushGuard, StartError> {
     if !is_started() {
         let queues = outputs.into_iter().map(Output::into_queue).collect::<io::Result<_>>();
         if QUEUES.set(queues.map_err(StartError::Process)?).is_ok() {
@@ -107,7 +91,7 @@ fn start_with(outputs: Vec<Output>, level: Level, format: Format) -> Result<Flus
     Ok(FlushGuard(()))
 }
 
-fn install(level: Level, format: Format) {
+fn install(level: Level, format: LogFormat) {
     // Dependencies stay at `warn` because the network stack is very verbose at debug level. openraft's warnings are
     // aimed at its developers; the node itself logs what an operator needs to know. Two of its modules log an error
     // for each request that a normal shutdown interrupts.
@@ -119,12 +103,14 @@ fn install(level: Level, format: Format) {
     ));
     let lines = tracing_subscriber::fmt::layer().with_writer(|| FanOut).with_ansi(false);
     let lines = match format {
-        Format::Json => {
+        LogFormat::Json => {
             let json = lines.json().flatten_event(true).with_current_span(false).with_span_list(false);
             json.map_event_format(WithKeyspace).boxed()
         }
-        Format::Text => lines.boxed(),
-        Format::EtcdJson => lines.fmt_fields(JsonFields::new()).event_format(WithKeyspace(etcd_json::EtcdJson)).boxed(),
+        LogFormat::Text => lines.boxed(),
+        LogFormat::EtcdJson => {
+            lines.fmt_fields(JsonFields::new()).event_format(WithKeyspace(etcd_json::EtcdJson)).boxed()
+        }
     };
     let registry = tracing_subscriber::registry().with(lines.with_filter(filter));
     #[cfg(feature = "tokio-console")]

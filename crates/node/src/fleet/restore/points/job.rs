@@ -6,13 +6,14 @@ use crate::env::{Env, blocking, bulkhead};
 use crate::fleet::restore::staging::{Files, Staged, is_disk_low};
 use crate::fleet::storage::ReplicaStorage;
 use crate::replica::Replica;
-use crate::snapshot::archive_reader::{ArchiveReader, ArchivedLog, Incarnation, Moment, NO_BACKUP, PointError};
+use crate::snapshot::archive_reader::{
+    ArchiveError, ArchiveReader, ArchivedLog, Incarnation, Moment, NO_BACKUP, PointError,
+};
 use crate::snapshot::replay::BaseInstall;
 use quorate_core::View;
 use quorate_crypto::Keyring;
 use quorate_proto::quorate_v1::ReplayProgress;
 use quorate_storage::Store;
-use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::task::Poll;
@@ -52,8 +53,8 @@ fn refused(reason: &str) -> PointError {
     PointError::Refused(reason.into())
 }
 
-fn unreadable(error: impl Display) -> PointError {
-    PointError::Unreadable(error.to_string())
+fn unreadable(error: impl Into<ArchiveError>) -> PointError {
+    PointError::Unreadable(error.into())
 }
 
 impl Job {
@@ -96,7 +97,7 @@ impl Job {
             }
             Err(PointError::Refused(reason)) => Replayed::Failed(reason),
             Err(PointError::Unreadable(error)) => {
-                tracing::warn!(keyspace = self.name, error, "cannot read the past from the backup");
+                tracing::warn!(keyspace = self.name, %error, "cannot read the past from the backup");
                 Replayed::Failed("the member cannot read the backup; its log has the cause".into())
             }
         }

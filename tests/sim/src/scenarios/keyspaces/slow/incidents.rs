@@ -291,7 +291,10 @@ fn members_that_return_empty_are_not_mistaken_for_ones_that_are_down() {
     fleet.run_for(Duration::from_secs(3));
     let health = fleet.cluster.call(0, |node| async move { node.cluster_health().await }).unwrap();
     let errors: Vec<_> = health.into_iter().filter_map(|member| member.state.err()).collect();
-    assert!(errors.len() == 2 && errors.iter().all(|error| error.ends_with("until it has joined")), "{errors:?}");
+    assert!(
+        errors.len() == 2 && errors.iter().all(|error| error.to_string().ends_with("until it has joined")),
+        "{errors:?}"
+    );
 
     force_new_cluster(&mut fleet, 0);
     fleet.wait_voters(&[0, 1, 2]);
