@@ -38,12 +38,12 @@ async fn the_node_gets_its_optional_features() {
 
 #[tokio::test]
 async fn the_server_gets_its_optional_features() {
-    let server = start(&["--enable-ui", "--listen-keyspace-urls=shop=http://localhost:0"]).await;
+    let url = format!("http://{}", quorate_testkit::free_address());
+    let server = start(&["--enable-ui", &format!("--listen-keyspace-urls=shop={url}")]).await;
     assert!(server.http("GET", "/ui/").await.starts_with("HTTP/1.1 200"));
     let node = server.server.node();
     node.create_keyspace("shop", KeyspaceSettings::default(), None).await.unwrap();
     node.db().put("k", "default").await.unwrap();
-    let url = format!("http://{}", server.server.addresses()[1].1);
     let mut shop = KvClient::new(Channel::from_shared(url).unwrap().connect().await.unwrap());
     let response = shop.range(RangeRequest { key: "k".into(), ..Default::default() }).await.unwrap();
     assert_eq!(response.into_inner().kvs, []);

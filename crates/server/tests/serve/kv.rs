@@ -154,7 +154,10 @@ async fn a_range_stream_equals_the_range_and_has_its_totals_with_the_last_keys()
             merged.kvs.extend(part.kvs);
             merged = pb::RangeResponse { kvs: merged.kvs, ..part };
         }
-        assert!(merged == kv.range(request.clone()).await.unwrap().into_inner(), "{request:?}");
+        let mut whole = kv.range(request.clone()).await.unwrap().into_inner();
+        // A stream does not name the leader.
+        whole.header.as_mut().unwrap().leader_id = 0;
+        assert!(merged == whole, "{request:?}");
     }
     server.server.shutdown().await;
 }
