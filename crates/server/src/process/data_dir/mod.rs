@@ -24,7 +24,7 @@ use crate::error::StartError;
 use etcd::RestoredCluster;
 use layout::{DirId, Layout};
 use quorate_node::env::OsEnv;
-use quorate_node::{Config, Error, InitialClusterState, Keyring, NodeOptions};
+use quorate_node::{Config, Error, InitialClusterState, Keyring};
 use std::path::{Path, PathBuf};
 
 /// Whether `dir` has an engine but no identity, which a restore writes last.
@@ -43,12 +43,13 @@ enum Step {
 
 /// Imports or installs a restored `member/` directory, if there is one. A rejected directory is left unchanged,
 /// and so is one that the configured keys do not open.
-pub(crate) async fn prepare(config: &mut Config, options: &NodeOptions) -> Result<(), StartError> {
-    let keyring = options.encryption.as_ref();
+pub(crate) async fn prepare(config: &mut Config) -> Result<(), StartError> {
+    let keyring = config.options.encryption.clone();
+    let keyring = keyring.as_ref();
     reset::finish(config).await?;
     run_steps(config, keyring).await?;
     // The member has seen a cluster, so autopilot must never form a new one.
-    if options.autopilot.is_some() && reset::has_happened(&config.data_dir) {
+    if config.options.autopilot.is_some() && reset::has_happened(&config.data_dir) {
         config.initial_cluster_state = InitialClusterState::Existing;
     }
     // The node reports an unusable directory or a corrupt identity.
