@@ -597,7 +597,7 @@ pub struct Replica {
 pub struct Request {
     #[prost(
         oneof = "request::Kind",
-        tags = "1, 20, 2, 7, 8, 9, 12, 13, 14, 3, 4, 5, 6, 10, 11, 15, 16, 150"
+        tags = "1, 20, 2, 7, 8, 12, 13, 14, 140, 3, 4, 5, 6, 10, 11, 15, 16, 150"
     )]
     pub kind: ::core::option::Option<request::Kind>,
 }
@@ -619,9 +619,6 @@ pub mod request {
         /// Commits a new entry in the default keyspace, and returns its index.
         #[prost(message, tag = "8")]
         Barrier(super::Empty),
-        /// From a member that forces a new cluster.
-        #[prost(message, tag = "9")]
-        ClusterState(super::Empty),
         #[prost(message, tag = "12")]
         Pulse(super::Pulse),
         #[prost(message, tag = "13")]
@@ -629,6 +626,9 @@ pub mod request {
         /// To the leader of the keyspace with this ID. Pauses its writes, and responds once its backups have the earlier ones.
         #[prost(uint32, tag = "14")]
         CompleteBackups(u32),
+        /// To a member that is about to be removed, repeatedly. Starts its drain delay, and returns its report.
+        #[prost(message, tag = "140")]
+        AnnounceRemoval(super::Empty),
         /// The remaining ones go to the leader of the default keyspace.
         #[prost(message, tag = "3")]
         Create(super::Create),
@@ -684,17 +684,12 @@ pub struct Response {
     pub report: ::core::option::Option<MemberReport>,
     #[prost(message, optional, tag = "4")]
     pub upload: ::core::option::Option<UploadState>,
-    #[prost(message, optional, tag = "5")]
-    pub cluster_state: ::core::option::Option<ClusterState>,
     #[prost(message, optional, tag = "6")]
     pub recovery: ::core::option::Option<crate::quorate_v1::KeyspaceRecoverResponse>,
-    /// For each group of a pulse, whether the receiver's replica is in that state.
-    #[prost(bool, repeated, tag = "7")]
-    pub accepted: ::prost::alloc::vec::Vec<bool>,
     /// Missing if the member is starting or stopping.
     #[prost(message, optional, boxed, tag = "8")]
     pub call: ::core::option::Option<::prost::alloc::boxed::Box<CallReply>>,
-    /// For each group of a pulse. An earlier version sends only `accepted`.
+    /// For each group of a pulse.
     #[prost(enumeration = "PulseAnswer", repeated, tag = "9")]
     pub answers: ::prost::alloc::vec::Vec<i32>,
     #[prost(message, optional, tag = "10")]
@@ -885,6 +880,12 @@ pub struct MemberReport {
     /// Whether a client certificate can name a user on it.
     #[prost(bool, tag = "13")]
     pub has_client_cert_auth: bool,
+    /// Whether it is about to shut down or to be removed.
+    #[prost(bool, tag = "140")]
+    pub is_stopping: bool,
+    /// Whether load balancers may still send it requests, because it has a drain delay that has not passed.
+    #[prost(bool, tag = "141")]
+    pub needs_drain_delay: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReplicaReport {

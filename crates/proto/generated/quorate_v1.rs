@@ -2732,8 +2732,8 @@ pub struct KeyspaceSettings {
     #[prost(bool, optional, tag = "14")]
     pub has_chosen_replicas: ::core::option::Option<bool>,
     /// Only for a new keyspace, and not stored: whether it may take the name of a deleted one, whose USER@KEYSPACE
-    /// certificates are then valid in it. Matters only with `--client-cert-auth`. By default, true only for a keyspace
-    /// that returns from the trash under its own name.
+    /// certificates are then valid in it. Matters only with `--client-cert-auth`. By default, true for a KeyspaceRestore
+    /// that is no migration, and for a keyspace that returns from the trash under its own name.
     #[prost(bool, optional, tag = "15")]
     pub reuse_name: ::core::option::Option<bool>,
 }
