@@ -269,7 +269,7 @@ mod slow {
             let mut cluster = Cluster::form(1, &[]);
             cluster.start(1, &["--drain-delay=10m"]);
             cluster.wait_members("n0 (n1)");
-            eventually_blocking("readiness", || cluster.http(1, "GET", "/readyz?scope=member") == Some(200));
+            eventually_blocking("readiness", || cluster.http(1, "GET", "/readyz?exclude=non_learner") == Some(200));
             if has_keyspace {
                 assert!(cluster.cli(0, &["keyspace", "create", "orders", "--replicas=1"]).status.success());
             }
@@ -282,7 +282,7 @@ mod slow {
                 let status = String::from_utf8(cluster.cli(0, &["check", "health"]).stdout).unwrap();
                 status.contains("it is shutting down")
             });
-            assert_eq!(cluster.http(1, "GET", "/readyz?scope=member"), Some(503));
+            assert_eq!(cluster.http(1, "GET", "/readyz?exclude=non_learner"), Some(503));
             // A member that is down has no clients to wait for.
             cluster.kill9(1);
             assert!(scale_down.wait().unwrap().success());
@@ -295,7 +295,7 @@ mod slow {
         let mut cluster = Cluster::form(1, &[]);
         cluster.start(1, &["--drain-delay=2s"]);
         cluster.wait_members("n0 (n1)");
-        eventually_blocking("readiness", || cluster.http(1, "GET", "/readyz?scope=member") == Some(200));
+        eventually_blocking("readiness", || cluster.http(1, "GET", "/readyz?exclude=non_learner") == Some(200));
         let started = std::time::Instant::now();
         assert!(cluster.cli(0, &["member", "remove", "n1"]).status.success());
         assert!(started.elapsed() >= std::time::Duration::from_secs(2));
