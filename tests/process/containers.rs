@@ -95,7 +95,11 @@ mod slow {
     #[test]
     fn the_log_leaves_room_on_a_small_disk() {
         let Some(mut home) = privileged_home() else { return };
-        start(&mut home, &mounting("-t tmpfs -o size=100m none disk"), "--data-dir disk/data --auto-compaction-retention 1s");
+        start(
+            &mut home,
+            &mounting("-t tmpfs -o size=100m none disk"),
+            "--data-dir disk/data --auto-compaction-retention 1s",
+        );
         home.run("head -c 1000000 /dev/urandom >value");
         for _ in 0..150 {
             home.wait_for(&format!("{CLIENT} put k <value"), &["OK"]);

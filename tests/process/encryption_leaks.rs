@@ -156,7 +156,7 @@ async fn a_conversion_encrypts_the_data_and_the_separate_log_of_a_removed_member
     // The member sets its data aside as after a removal by autopilot, and then finds no cluster to join.
     let removed = cluster.data_dir(0).join("removed");
     fs::create_dir(removed.with_extension("tmp")).expect("a directory");
-    cluster.restart_with(0, &[KEY_A]);
+    cluster.restart_with(0, &[KEY_A, "--initial-cluster-state=existing"]);
     cluster.wait_exit(0).await;
 
     assert_eq!([plaintext_files(&cluster.data_dir(0)), plaintext_files(wal.path())].concat(), [] as [PathBuf; 0]);

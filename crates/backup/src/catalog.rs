@@ -7,8 +7,8 @@
 use crate::Location;
 use crate::error::Result;
 use crate::format::{
-    Base, CopyFork, Founder, Head, Home, Member, Name, Origin, Pack, Retired, Segment, TimelineId,
-    unrecorded_recovery, unseal,
+    Base, CopyFork, Founder, Head, Home, Member, Name, Origin, Pack, Retired, Segment, TimelineId, unrecorded_recovery,
+    unseal,
 };
 use crate::times;
 use quorate_core::Revision;

@@ -44,7 +44,7 @@ pub enum Cells {
     Literal,
 }
 
-/// What becomes of a table's last row if its key is a word like `Total`.
+/// What becomes of a table's last row if its key or its first text is a word like `Total`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum TotalRow {

@@ -1,11 +1,13 @@
 //! Restores a whole cluster: the default keyspace, and then every named keyspace that existed at the same moment.
 
+use super::keyspaces::{Keyspaces, Known};
 use super::plan::{Plan, last_point_before_wrong_clock, trim};
 use super::replay::{Replayed, Replayer};
 use super::selection::{Choice, Selected, choose_from_earlier, select};
 use super::summary::{Point, system_time};
 use super::target::Target;
 use crate::error::{BackupError, Result};
+use crate::format::Cause;
 use bytes::Bytes;
 use quorate_core::Revision;
 use quorate_crypto::Keyring;
@@ -64,7 +66,8 @@ impl Plan {
     /// # Errors
     /// [`BackupError::Target`] if the timeline has no such keyspace.
     pub fn skip_keyspace(&mut self, name: &str) -> Result<()> {
-        let is_known = self.keyspaces.iter().flat_map(|it| it.known.values()).any(|known| known.listed.name == name);
+        let timelines = self.keyspaces.iter().chain(&self.earlier);
+        let is_known = timelines.flat_map(|it| it.known.values()).any(|known| known.listed.name == name);
         // Without a catalog, only the base has the names.
         if name != ALL_MISSING && !is_known && self.has_catalog_at(self.replayer.target()) {
             let timeline = self.timeline();
@@ -127,7 +130,7 @@ impl Plan {
                     keyspaces.insert(name, KeyspaceOutcome::LeftOut(reason.into()));
                 }
             }
-            self.check_skipped(&keyspaces)?;
+            self.check_skipped(&keyspaces, target)?;
         }
         let total = done + replays.iter().map(|replay| replay.replayer.bytes()).sum::<u64>();
         for replay in replays {
@@ -136,7 +139,7 @@ impl Plan {
             keyspaces.insert(replay.name.clone(), outcome.map_err(|error| error.in_keyspace(&replay.name))?);
             done += replay.replayer.bytes();
         }
-        let problems = self.keyspaces.iter().flat_map(|keyspaces| keyspaces.problems.clone()).collect();
+        let problems = self.keyspaces_at(target).map(|keyspaces| keyspaces.problems.clone()).unwrap_or_default();
         Ok(RestoredCluster {
             replayed_revision,
             purpose,
@@ -147,16 +150,20 @@ impl Plan {
         })
     }
 
+    fn keyspaces_at(&self, target: Target) -> Option<&Keyspaces> {
+        Some(self.keyspaces.as_ref()?.current_at(&self.earlier, target))
+    }
+
     fn has_catalog_at(&self, target: Target) -> bool {
-        self.keyspaces.as_ref().is_some_and(|keyspaces| keyspaces.version_at(target).is_some())
+        self.keyspaces_at(target).is_some_and(|keyspaces| keyspaces.version_at(target).is_some())
     }
 
     /// Fails unless the caller has agreed to do without every keyspace that is left out.
-    fn check_skipped(&self, outcomes: &BTreeMap<String, KeyspaceOutcome>) -> Result<()> {
+    fn check_skipped(&self, outcomes: &BTreeMap<String, KeyspaceOutcome>, target: Target) -> Result<()> {
         if self.skipped.iter().any(|name| name == ALL_MISSING) {
             return Ok(());
         }
-        if let Some(problem) = self.keyspaces.as_ref().and_then(|keyspaces| keyspaces.catalog_problem.as_ref()) {
+        if let Some(problem) = self.keyspaces_at(target).and_then(|keyspaces| keyspaces.catalog_problem_at(target)) {
             let reasons = format!("keyspaces may be missing: {problem}");
             return Err(BackupError::Incomplete { reasons, skip: format!("'{ALL_MISSING}'") });
         }
@@ -182,7 +189,7 @@ impl Plan {
     ) -> Result<(Vec<KeyspaceReplay>, BTreeMap<String, KeyspaceOutcome>)> {
         let mut replays = Vec::new();
         let mut outcomes = BTreeMap::new();
-        let Some(keyspaces) = &self.keyspaces else { return Ok((replays, outcomes)) };
+        let Some(keyspaces) = self.keyspaces_at(target) else { return Ok((replays, outcomes)) };
         let location = self.replayer.location();
         let mut versions = BTreeMap::new();
         for (name, Selected { known, version, choice }) in select(keyspaces, target) {
@@ -212,15 +219,22 @@ impl Plan {
                     continue;
                 }
                 Choice::Damaged(missing) => return Err(BackupError::Missing(missing).in_keyspace(&name)),
+                Choice::Absent(_) if known.first_version == 0 && is_repair(known) && keyspaces.began_after(target) => {
+                    KeyspaceOutcome::LeftOut("the timeline that may have had it at this point is lost".into())
+                }
                 Choice::Absent(reason) => KeyspaceOutcome::Absent(reason),
                 Choice::NotArchived => KeyspaceOutcome::LeftOut("the archive has no base of it at this point".into()),
                 Choice::NotCovered => KeyspaceOutcome::LeftOut(not_covered(&name, &settings)),
             };
             outcomes.insert(name, outcome);
         }
-        self.check_skipped(&outcomes)?;
+        self.check_skipped(&outcomes, target)?;
         Ok((replays, outcomes))
     }
+}
+
+fn is_repair(known: &Known) -> bool {
+    known.origin.is_some_and(|origin| origin.cause == Cause::Repaired)
 }
 
 fn wrong_clock(target: Target, last_certain: Point) -> BackupError {

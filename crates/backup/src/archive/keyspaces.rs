@@ -11,6 +11,7 @@ use bytes::Bytes;
 use quorate_core::{GroupId, Revision};
 use quorate_crypto::Keyring;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// An idle keyspace extends its window every 30 s. One that is further behind the others was not being archived.
 const IDLE_LAG_MAX_MS: u64 = 45_000;
@@ -28,6 +29,8 @@ pub(super) struct Keyspaces {
     pub problems: Vec<String>,
     /// The first of those that concerns the catalog, and so may hide whole keyspaces.
     pub catalog_problem: Option<String>,
+    /// The time of the oldest base of a keyspace that no version lists.
+    unlisted_since_ms: Option<u64>,
 }
 
 /// A keyspace that exists, or has existed.
@@ -58,6 +61,9 @@ impl Keyspaces {
             let directory = CatalogVersion::directory(timeline);
             problems.push(format!("{directory}: the cluster had named keyspaces, but their catalog is missing"));
         }
+        let is_listed = |track: &Track| versions.found.iter().flat_map(|it| &it.1).any(|it| it.id == track.keyspace);
+        let unlisted_bases = tracks.iter().filter(|(track, _)| !is_listed(track)).flat_map(|(_, it)| &it.bases);
+        let unlisted_since_ms = unlisted_bases.map(|(base, _)| base.time_ms).min();
         let (known, unlisted) = assign_tracks(default.origin, &versions.found, tracks);
         problems.extend(unlisted.into_iter().map(|keyspace| {
             let directory = CatalogVersion::directory(timeline);
@@ -65,7 +71,36 @@ impl Keyspaces {
         }));
         let end_time_ms = end_time_ms(default, &known);
         let catalog_problem = problems.get(first_of_catalog).cloned();
-        Ok(Self { timeline, end_time_ms, versions: versions.found, version_bytes, known, problems, catalog_problem })
+        Ok(Self {
+            timeline,
+            end_time_ms,
+            versions: versions.found,
+            version_bytes,
+            known,
+            problems,
+            catalog_problem,
+            unlisted_since_ms,
+        })
+    }
+
+    /// Whether the target is from before the timeline began. A repair copies that part of the default keyspace only.
+    pub(super) fn began_after(&self, target: Target) -> bool {
+        self.version_at(target).is_none() && target.precedes(self.timeline.created_ms(), Revision::ZERO)
+    }
+
+    /// The keyspaces of the timeline that was current at `target`. `earlier` are those before this one, newest first.
+    pub(super) fn current_at<'a>(&'a self, earlier: &'a [Arc<Self>], target: Target) -> &'a Self {
+        let mut timelines = [self].into_iter().chain(earlier.iter().map(Arc::as_ref));
+        timelines.find(|keyspaces| !keyspaces.began_after(target)).unwrap_or(self)
+    }
+
+    /// The damage that may hide a keyspace which existed at `target`.
+    pub(super) fn catalog_problem_at(&self, target: Target) -> Option<String> {
+        let has_unlisted = self.unlisted_since_ms.is_some_and(|since_ms| !target.precedes(since_ms, Revision::ZERO));
+        let directory = CatalogVersion::directory(self.timeline);
+        let lost = (has_unlisted && self.version_at(target).is_none())
+            .then(|| format!("{directory}: the version that was current at {target} is missing"));
+        self.catalog_problem.clone().or(lost)
     }
 
     /// Fails if the timeline had a catalog, and no version of it can be read.
@@ -247,6 +282,7 @@ mod tests {
             known,
             problems: Vec::new(),
             catalog_problem: None,
+            unlisted_since_ms: None,
         };
         let dir = tempfile::tempdir().unwrap();
         let location = Location::open(&format!("file://{}", dir.path().display()).parse().unwrap()).unwrap();
@@ -323,6 +359,7 @@ mod tests {
                 known,
                 problems: Vec::new(),
                 catalog_problem: None,
+                unlisted_since_ms: None,
             };
             let Choice::Restore { ends_early, .. } = select(&keyspaces, Target::Latest)["scratch"].choice else {
                 panic!("no span")
@@ -330,5 +367,35 @@ mod tests {
             let default_end = keyspaces.early_end(&default.spans()[0], Target::Latest);
             assert_eq!([default_end.is_some(), ends_early.is_some()], expected, "{named}");
         }
+    }
+
+    fn begun_at(created_ms: u64) -> Keyspaces {
+        Keyspaces {
+            timeline: track(created_ms).timeline,
+            end_time_ms: 0,
+            versions: Vec::new(),
+            version_bytes: BTreeMap::new(),
+            known: BTreeMap::new(),
+            problems: Vec::new(),
+            catalog_problem: None,
+            unlisted_since_ms: None,
+        }
+    }
+
+    #[test]
+    fn a_point_before_a_repair_has_the_keyspaces_of_the_repaired_timeline() {
+        let repair = begun_at(300);
+        let earlier = [200, 100].map(|created_ms| Arc::new(begun_at(created_ms)));
+        for (target_ms, expected_ms) in [(350, 300), (250, 200), (150, 100), (50, 300)] {
+            let current = repair.current_at(&earlier, Target::Time(system_time(target_ms)));
+            assert_eq!(current.timeline.created_ms(), expected_ms, "at {target_ms}");
+        }
+    }
+
+    #[test]
+    fn an_unlisted_base_shows_that_an_early_version_is_missing() {
+        let keyspaces = Keyspaces { unlisted_since_ms: Some(200), ..begun_at(100) };
+        let has_problem = |time_ms| keyspaces.catalog_problem_at(Target::Time(system_time(time_ms))).is_some();
+        assert_eq!([150, 250].map(has_problem), [false, true]);
     }
 }

@@ -65,26 +65,22 @@ pub(crate) fn read(
             row_numbers.add(&table.names, row, collector)?;
         }
         if let Some((line, record)) = total.take() {
-            collector.add(collector.at(line), Ok(record))?;
+            collector.add(collector.at(line), record)?;
         }
-        match table.record(row) {
-            Ok(record) if !table.is_export && is_total(&record) => total = Some((row.line, record)),
-            record => collector.add(collector.at(row.line), record)?,
+        if !table.is_export && table.is_total(row) {
+            total = Some((row.line, table.record(row)));
+        } else {
+            collector.add(collector.at(row.line), table.record(row))?;
         }
     }
     match (total, options.total_row) {
         (Some((line, _)), None) => {
             return Err(Stop::at(line, "the last row looks like a total; pass --total-row skip or --total-row import"));
         }
-        (Some((line, record)), Some(TotalRow::Import)) => collector.add(collector.at(line), Ok(record))?,
+        (Some((line, record)), Some(TotalRow::Import)) => collector.add(collector.at(line), record)?,
         (Some(_), Some(TotalRow::Skip)) | (None, _) => {}
     }
     quotes.finish(table.is_certain_export)
-}
-
-fn is_total(record: &Record) -> bool {
-    let label = record.key.strip_suffix(b":").unwrap_or(&record.key);
-    ["total", "totals", "grand total", "sum"].iter().any(|word| label.eq_ignore_ascii_case(word.as_bytes()))
 }
 
 /// Converts rows to records.
@@ -105,6 +101,16 @@ struct Table {
 }
 
 impl Table {
+    /// Whether the first cell with text, or one of the key's, is a word like `Total`.
+    fn is_total(&self, row: &Row) -> bool {
+        let is_label = |cell: &[u8]| {
+            let label = cell.strip_suffix(b":").unwrap_or(cell);
+            ["total", "totals", "grand total", "sum"].iter().any(|word| label.eq_ignore_ascii_case(word.as_bytes()))
+        };
+        let mut filled = row.raw_cells().enumerate().filter(|(_, cell)| !cell.is_empty()).enumerate();
+        filled.any(|(position, (column, cell))| (position == 0 || self.keys.contains(&column)) && is_label(cell))
+    }
+
     fn new(
         layout: &Layout,
         keys: &[&str],

@@ -61,8 +61,12 @@ impl Row {
         if self.has_stray_quote {
             return Err("text follows a closing quote; a quote inside a quoted cell must be doubled");
         }
+        self.raw_cells().map(|cell| str::from_utf8(cell).or(Err(NOT_UTF8))).collect()
+    }
+
+    pub fn raw_cells(&self) -> impl Iterator<Item = &[u8]> {
         let starts = [0].into_iter().chain(self.ends.iter().copied());
-        starts.zip(&self.ends).map(|(start, end)| str::from_utf8(&self.bytes[start..*end]).or(Err(NOT_UTF8))).collect()
+        starts.zip(&self.ends).map(|(start, end)| &self.bytes[start..*end])
     }
 
     fn end_cell(&mut self, is_trimmed: bool) {

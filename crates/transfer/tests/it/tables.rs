@@ -83,6 +83,16 @@ fn a_total_row_needs_a_decision() {
 }
 
 #[test]
+fn a_total_row_is_skipped_whichever_columns_form_the_key() {
+    for key in ["amount", "id,name"] {
+        let mut options = options(Csv, key);
+        options.total_row = Some(TotalRow::Skip);
+        let output = import("id,name,amount\n1,a,5\n2,b,7\nTotal,,12\n", &options);
+        assert_eq!(records(&output).len(), 2, "{output}");
+    }
+}
+
+#[test]
 fn every_bad_row_is_reported_with_its_line() {
     let text = b"a,b,c\n1,2,\"x\ny\"\n1,2,z\n3,4\n3,4,5,6\n,7,8\nx/y,z,1\nx,y/z,2\n\
                  5,6,\"q\"r\n7,8,\xe9\na,b,c\n9,9,\"open\n1,1,1\n";

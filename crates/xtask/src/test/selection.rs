@@ -144,7 +144,7 @@ mod tests {
     #[test]
     fn a_filter_selects_only_the_programs_with_such_a_test() {
         assert_eq!(selected("raft::tests::"), [("--lib --package=quorate-node".into(), false)]);
-        assert_eq!(selected("old_data::"), [("--package=quorate-tests --test=it".into(), true)]);
+        assert_eq!(selected("old_data::"), [("--package=quorate-tests --test=process".into(), true)]);
         assert_eq!(selected("no test has spaces"), []);
     }
 

@@ -171,7 +171,9 @@ fn a_leader_that_commits_its_own_removal_transfers_leadership_before_it_stops() 
 
 #[test]
 fn an_engine_failure_during_snapshot_transfer_stops_the_member() {
-    let mut cluster = Cluster::start(3, Config { wal_keep_bytes: 1 << 10, ..config() });
+    let mut config = Config { wal_keep_bytes: 1 << 10, ..config() };
+    config.options.disable_compression = true;
+    let mut cluster = Cluster::start(3, config);
     let leader = cluster.leader();
     let follower = (leader + 1) % 3;
     cluster.set_isolated(follower, true);

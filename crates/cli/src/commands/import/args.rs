@@ -82,7 +82,7 @@ pub struct ImportArgs {
     #[arg(long, value_enum, value_name = "MEANING")]
     cells: Option<CellSyntax>,
 
-    /// What to do with a last CSV row whose key is a word like Total [default: reject the file]
+    /// What to do with a last CSV row that is labelled like a total [default: reject the file]
     #[arg(long, value_enum, value_name = "ACTION")]
     total_row: Option<Totals>,
 

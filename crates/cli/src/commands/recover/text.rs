@@ -126,9 +126,8 @@ fn describe_split_brain(group: &Group) -> Vec<String> {
 /// What a side alone has in the keyspaces that are decided with the first. It may have nothing in that one.
 fn own_writes(others: &[&KeyspaceRecovery], side: &TimelineSide) -> impl Iterator<Item = String> {
     let line = |what: &str, count_of: fn(&TimelineSide) -> i64| {
-        let count = |keyspace: &KeyspaceRecovery| {
-            keyspace.sides.iter().find(|same| same.name == side.name).map_or(0, count_of)
-        };
+        let count =
+            |keyspace: &KeyspaceRecovery| keyspace.sides.iter().find(|same| same.name == side.name).map_or(0, count_of);
         let written: Group = others.iter().copied().filter(|keyspace| count(keyspace) > 0).collect();
         let total: i64 = written.iter().map(|keyspace| count(keyspace)).sum();
         (total > 0).then(|| format!("    {what} that only it has in {}: {total}", names(&written)))

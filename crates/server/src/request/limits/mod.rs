@@ -163,7 +163,7 @@ mod tests {
             assert_eq!(rejection.metadata().get("quorate-limit").unwrap(), limit.label());
             assert_eq!(Limit::of(&rejection), Some(limit));
             assert_eq!(crate::config::flags::find(limit.flag()).is_some(), limit != Limit::Backlog);
-            assert_eq!(crate::config::flags::find(limit.label()).is_some(), limit != Limit::Backlog);
+            assert_eq!(limit.label() == limit.flag(), limit != Limit::ResponseBytes);
         }
         assert_eq!(Limit::of(&Status::unavailable("etcdserver: no leader")), None);
         let reason = "etcdserver: too many requests: too many watchers on this stream (--max-watchers-per-stream)";
