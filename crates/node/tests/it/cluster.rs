@@ -881,7 +881,7 @@ mod slow {
         has_leader_becomes(last[0], false).await;
         assert_eq!(last[0].status().leader, None, "no former leader is reported, itself included");
         assert!(matches!(
-            write(&last[0], Op::Put(put("a", "b"))).await,
+            write(last[0], Op::Put(put("a", "b"))).await,
             Err(Error::NoLeader | Error::Timeout | Error::TimeoutLeaderFailure)
         ));
         last[0].shutdown().await;
