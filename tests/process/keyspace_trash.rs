@@ -229,6 +229,7 @@ async fn a_name_stays_reserved_under_the_old_leader_of_a_mixed_version_cluster()
     site.cluster.terminate(1).await;
     site.cluster.set_server(1, Server::at(old.as_ref()));
     site.restart(1).await;
+    site.fails(&format!("keyspace update a --open --endpoints={}", site.cluster.endpoint(1)), "upgrade");
     site.run("keyspace delete a --yes");
     // The command needs the leader among its endpoints, and any member may lead.
     let move_leader = format!("move-leader m1 --endpoints={}", site.cluster.endpoints().join(","));

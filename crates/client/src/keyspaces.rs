@@ -8,7 +8,7 @@ use quorate_proto::quorate_v1::{
 };
 
 use crate::selection::Selection;
-use crate::{Client, Error};
+use crate::{Client, Code, Error};
 
 /// How long a server waits for a new keyspace to serve requests.
 const CREATION_WAIT: Duration = Duration::from_secs(20);
@@ -178,8 +178,15 @@ impl Client {
     pub async fn keyspace_update(&self, name: &str, options: KeyspaceOptions) -> Result<KeyspaceStatus, Error> {
         let mut request = KeyspaceUpdateRequest::default();
         request.name = name.to_owned();
+        let wants_open = options.settings.open();
         request.settings = Some(options.settings);
-        Ok(self.keyspaces().keyspace_update(request).await?.keyspace.unwrap_or_default())
+        let keyspace = self.keyspaces().keyspace_update(request).await?.keyspace.unwrap_or_default();
+        // During a rolling upgrade, the call may reach a member that drops the setting.
+        if wants_open && !keyspace.settings.as_ref().is_some_and(KeyspaceSettings::open) {
+            let message = "the keyspace has its other settings, but is not declared open; upgrade all members first";
+            return Err(Error::Rejected { code: Code::FailedPrecondition, message: message.into() });
+        }
+        Ok(keyspace)
     }
 
     /// Moves a keyspace to the trash, from where [`keyspace_undelete`](Client::keyspace_undelete) brings it back.

@@ -99,7 +99,7 @@ fn fate(file: &Settings, given: &Given) -> Fate {
     if is_in_file(name) || (KEY_SOURCES.contains(&name) && KEY_SOURCES.iter().any(|name| is_in_file(name))) {
         return Fate::Ignored;
     }
-    if name.starts_with("encryption-") {
+    if name.starts_with("encryption-") || matches!(name, "memory-mib" | "rejoin-on") {
         return Fate::Applied;
     }
     if PROTECTIONS.contains(&name) && !given.flag.is_default(&given.value) { Fate::Refused } else { Fate::Ignored }
@@ -149,6 +149,12 @@ mod tests {
         assert_eq!(start("", &[], &[("QUORATE_ENCRYPTION_KEY_COMMAND", &command)]), expected);
         let file = format!("encryption-key-command: {command}");
         assert_eq!(start(&file, &[], &[("QUORATE_ENCRYPTION_KEY_FILE", "/missing")]), expected);
+    }
+
+    #[test]
+    fn the_memory_applies_unless_the_file_has_it() {
+        assert!(start("", &["--memory-mib=1"], &[]).unwrap_err().contains("--memory-mib must be at least"));
+        assert_eq!(start("memory-mib: 512", &["--memory-mib=1"], &[]), Ok(None));
     }
 
     #[test]
