@@ -20,7 +20,6 @@ pub mod pem;
 pub mod pki;
 mod platform;
 mod policy;
-#[cfg(any(test, feature = "testing"))]
 mod reload;
 mod revocable;
 mod self_check;
