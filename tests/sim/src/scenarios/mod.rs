@@ -171,12 +171,7 @@ fn a_leader_that_commits_its_own_removal_transfers_leadership_before_it_stops() 
 
 #[test]
 fn an_engine_failure_during_snapshot_transfer_stops_the_member() {
-    let mut cluster = Cluster::new(3, Config { wal_keep_bytes: 1 << 10, ..config() }, 1);
-    for member in 0..3 {
-        cluster.machines[member].options.disable_compression = true;
-        cluster.boot(member);
-    }
-    (0..3).for_each(|member| cluster.wait_ready(member));
+    let mut cluster = Cluster::start_uncompressed(3, Config { wal_keep_bytes: 1 << 10, ..config() });
     let leader = cluster.leader();
     let follower = (leader + 1) % 3;
     cluster.set_isolated(follower, true);

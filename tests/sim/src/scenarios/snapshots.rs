@@ -18,13 +18,8 @@ fn received_bytes(cluster: &mut Cluster, member: usize) -> usize {
 
 /// Returns the leader, and a follower that was cut off after half of a snapshot.
 fn interrupted_transfer() -> (Cluster, usize, usize) {
-    let mut cluster = Cluster::new(3, Config { wal_keep_bytes: 1 << 10, ..config() }, 1);
-    for member in 0..3 {
-        // The traffic then shows how much of the snapshot was sent.
-        cluster.machines[member].options.disable_compression = true;
-        cluster.boot(member);
-    }
-    (0..3).for_each(|member| cluster.wait_ready(member));
+    // The traffic then shows how much of the snapshot was sent.
+    let mut cluster = Cluster::start_uncompressed(3, Config { wal_keep_bytes: 1 << 10, ..config() });
     let leader = cluster.leader();
     let follower = (leader + 1) % 3;
     cluster.set_isolated(follower, true);

@@ -7,10 +7,21 @@ use quorate_node::{Config, Node};
 impl Cluster {
     /// Starts `size` voters and waits until they are ready.
     pub fn start(size: usize, base: Config) -> Self {
+        Self::new(size, base, 1).started()
+    }
+
+    /// For tests that depend on the size of what [`fill`](Self::fill) writes.
+    pub fn start_uncompressed(size: usize, base: Config) -> Self {
         let mut cluster = Self::new(size, base, 1);
-        (0..size).for_each(|member| cluster.boot(member));
-        (0..size).for_each(|member| cluster.wait_ready(member));
-        cluster
+        cluster.machines.iter_mut().for_each(|machine| machine.options.disable_compression = true);
+        cluster.started()
+    }
+
+    fn started(mut self) -> Self {
+        let members = 0..self.machines.len();
+        members.clone().for_each(|member| self.boot(member));
+        members.for_each(|member| self.wait_ready(member));
+        self
     }
 
     pub fn wait_ready(&mut self, member: usize) {
