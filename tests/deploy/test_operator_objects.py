@@ -68,7 +68,8 @@ def test_the_status_says_why_a_pod_is_refused(resources: Resources, spec: dict[s
 
 @pytest.mark.parametrize("policy", ["Retain", "Delete"])
 def test_a_new_resource_takes_over_an_orphaned_cluster(resources: Resources, policy: str) -> None:
-    cluster, spec = resources.cluster, {**SINGLE, "deletionPolicy": policy}
+    cluster = resources.cluster
+    spec = {**SINGLE, "deletionPolicy": policy}
     resources.apply("QuorateCluster", "db", spec)
     mark_formed(resources)
     kept = {name: cluster.get(name)["metadata"]["uid"] for name in (*OWNED, "pod/db-0", "pvc/data-db-0")}
@@ -83,7 +84,8 @@ def test_a_new_resource_takes_over_an_orphaned_cluster(resources: Resources, pol
 
 
 def test_a_manifest_with_its_restore_can_be_applied_again(resources: Resources) -> None:
-    cluster, spec = resources.cluster, {**RESTORED, "pod": ARCHIVE}
+    cluster = resources.cluster
+    spec = {**RESTORED, "pod": ARCHIVE}
     resources.apply("QuorateCluster", "db", spec)
     wait_for("the claim", lambda: cluster.succeeds("get", "pvc/data-db-0"), timeout=120)
     # In place of a Job that succeeds.

@@ -166,7 +166,8 @@ impl Connection {
 
     fn list_after(&self, prefix: Option<&Path>, offset: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
         let connection = self.clone();
-        let (prefix, offset) = (prefix.cloned(), offset.cloned());
+        let prefix = prefix.cloned();
+        let offset = offset.cloned();
         let listing = async move {
             let Bucket { objects, state } = &*connection.bucket;
             let list = async {

@@ -112,7 +112,8 @@ impl Node {
     pub async fn check_new_keyspace_names(&self, names: &[String]) -> Result<(), KeyspaceError> {
         self.check_observer(Confirmation::IfStale).await?;
         self.refresh_catalog().await;
-        let (catalog, survey) = (self.fleet().catalog()?, self.fleet().surveyor.survey_members().await?);
+        let catalog = self.fleet().catalog()?;
+        let survey = self.fleet().surveyor.survey_members().await?;
         let mut free = names.iter().filter(|name| catalog.find(name).is_none());
         free.try_for_each(|name| fleet::admin::checks::check_name_is_new(name, &catalog, &survey))
     }

@@ -110,7 +110,8 @@ pub(crate) async fn report(group: Weak<Group>, interval: Duration) {
         tokio::time::sleep(interval).await;
         let Some(group) = group.upgrade() else { return };
         let Ok(members) = membership::members(&group) else { continue };
-        let (me, peers) = (group.state.member, group.peers().clone());
+        let me = group.state.member;
+        let peers = group.peers().clone();
         // A member that hangs must not keep the data open.
         drop(group);
         for member in members {

@@ -219,7 +219,8 @@ impl Config {
         for url in self.listen_peer_urls.iter().chain(&self.initial_advertise_peer_urls) {
             urls::parse(url).map_err(ConfigError::PeerUrl)?;
         }
-        let (election, heartbeat) = (self.election_timeout, self.heartbeat_interval);
+        let election = self.election_timeout;
+        let heartbeat = self.heartbeat_interval;
         if election < heartbeat.saturating_mul(5) {
             return Err(ConfigError::ShortElection { election, heartbeat }.into());
         }

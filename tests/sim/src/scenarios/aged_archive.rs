@@ -184,7 +184,8 @@ mod slow {
                 let [timeline] = &archive.timelines()[..] else { panic!("{:?}", archive.timelines()) };
                 assert_eq!(timeline.origin, origin);
             }
-            (usage.requests, usage.listed) = (totals().0 - before.0, totals().1 - before.1);
+            usage.requests = totals().0 - before.0;
+            usage.listed = totals().1 - before.1;
             periods.push(usage);
         }
         // The first delete markers expire in the second period. Steady growth would add two thirds after the third.

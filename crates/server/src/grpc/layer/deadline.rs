@@ -9,7 +9,8 @@ use tower::{ServiceExt, service_fn};
 
 pub fn deadline(inner: impl Handler<Box<Call>, Body>) -> impl Handler<Box<Call>, Body> {
     service_fn(move |call: Box<Call>| async move {
-        let (method, Some(deadline)) = (call.method, call.ctx.deadline) else { return inner.oneshot(call).await };
+        let Some(deadline) = call.ctx.deadline else { return inner.oneshot(call).await };
+        let method = call.method;
         match tokio::time::timeout_at(deadline, inner.oneshot(call)).await {
             Ok(result) => result,
             // As in etcd. Its clients retry after `DeadlineExceeded`, which could apply a write twice.
