@@ -132,6 +132,11 @@ impl Disk {
     /// When it cannot be unmounted or mounted.
     pub fn restore(&self) -> Result<()> {
         run(Command::new("umount").arg(&self.mount))?;
+        // Another test's mount namespace may keep the dead file system mounted, and `mount` would reuse that for the
+        // same image file.
+        let copy = self.image.with_extension("copy");
+        run(Command::new("cp").arg("--sparse=always").arg(&self.image).arg(&copy))?;
+        std::fs::rename(copy, &self.image)?;
         self.mount()
     }
 }
