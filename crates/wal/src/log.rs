@@ -454,7 +454,7 @@ impl GroupLog {
         }
         let newest = *shared.segments.lock().last_key_value()?.0;
         Some(move |entry: &Entry| match entry.location {
-            Location::Durable(at) => newest.saturating_sub(at.sequence) * shared.options.segment_bytes,
+            Location::Durable(at) => shared.options.bytes_of_segments(at.sequence..newest),
             Location::Queued(_) => 0,
         })
     }

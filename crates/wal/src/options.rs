@@ -1,9 +1,13 @@
 //! Log configuration.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
+
+/// The size of a log's first segment, and how much larger each further one is.
+const SEGMENT_GROWTH_BYTES: u64 = 1 << 20;
 
 /// A monotonic clock that returns the time since an arbitrary epoch.
 pub type Clock = Arc<dyn Fn() -> Duration + Send + Sync>;
@@ -16,7 +20,8 @@ pub type FsyncObserver = Arc<dyn Fn(Duration) + Send + Sync>;
 pub struct WalOptions {
     /// The log's directory, created if missing. It must not be shared.
     pub dir: PathBuf,
-    /// Nominal segment size, from 1 KiB to 1 GiB. A segment exceeds it only to fit a single oversized record.
+    /// The size that segments grow to, from 1 KiB to 1 GiB. A new log begins with 1 MiB, and each segment is 1 MiB
+    /// larger than the last. A segment exceeds this size only to fit a single oversized record.
     pub segment_bytes: u64,
     /// The size of the file system, if known, which the log reports to its groups.
     pub disk_bytes: Option<u64>,
@@ -56,6 +61,20 @@ impl WalOptions {
             clock: None,
             fsync_observer: None,
         }
+    }
+
+    /// The nominal size of a segment. A file is zero-filled before its first use, so a new log would otherwise write far
+    /// more zeros than records.
+    pub(crate) fn bytes_of_segment(&self, sequence: u64) -> u64 {
+        sequence.saturating_mul(SEGMENT_GROWTH_BYTES).min(self.segment_bytes)
+    }
+
+    /// The sum of the nominal sizes of these segments.
+    pub(crate) fn bytes_of_segments(&self, sequences: Range<u64>) -> u64 {
+        let first_grown = self.segment_bytes.div_ceil(SEGMENT_GROWTH_BYTES);
+        let growing = sequences.start..sequences.end.min(first_grown);
+        let grown_count = sequences.end.saturating_sub(sequences.start.max(first_grown));
+        growing.map(|sequence| self.bytes_of_segment(sequence)).sum::<u64>() + grown_count * self.segment_bytes
     }
 
     /// Clamps sizes so that they fit 32-bit offsets and the queue's semaphore.

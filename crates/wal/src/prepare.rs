@@ -5,7 +5,7 @@
 //! must be the writer's.
 
 use crate::error::WalError;
-use crate::segment::{Job, Segment, Spare};
+use crate::segment::{Job, Segment, Spare, zero_step};
 use crate::shared::Shared;
 use std::pin::pin;
 use std::sync::Arc;
@@ -82,7 +82,7 @@ impl Preparer {
         self.shared.sync_dir()
     }
 
-    /// Durably zero-fills a spare to the segment size, one step at a time.
+    /// Durably zero-fills a spare to the next segment's size, one step at a time.
     async fn make_spare(&self, spare: Option<Spare>) -> Result<(), WalError> {
         let mut spare = match spare {
             Some(spare) => spare,
@@ -90,8 +90,10 @@ impl Preparer {
         };
         let mut outcome = Ok(());
         let Shared { options, pool, .. } = &*self.shared;
-        while outcome.is_ok() && spare.allocated_to < options.segment_bytes && !pool.is_closed() {
-            outcome = self.shared.zero_step(&spare.path, &*spare.file, spare.allocated_to).and_then(|to| {
+        let newest = self.shared.segments.lock().last_key_value().map_or(0, |(&sequence, _)| sequence);
+        let bytes = options.bytes_of_segment(newest + 1);
+        while outcome.is_ok() && spare.allocated_to < bytes && !pool.is_closed() {
+            outcome = zero_step(&spare.path, &*spare.file, spare.allocated_to, bytes).and_then(|to| {
                 spare.allocated_to = to;
                 let synced = if options.no_fsync { Ok(()) } else { spare.file.sync_data() };
                 synced.map_err(|error| WalError::sync(&spare.path, error))

@@ -132,7 +132,10 @@ impl SegmentPool {
     }
 
     pub fn put_spare(&self, spare: Spare) {
-        self.state.lock().spares.push(spare);
+        let spares = &mut self.state.lock().spares;
+        spares.push(spare);
+        // The longest is used first, so a small segment that is freed does not displace the spare that was prepared.
+        spares.sort_by_key(|spare| spare.allocated_to);
     }
 
     pub fn spares(&self) -> usize {
@@ -228,15 +231,6 @@ impl Shared {
         Ok(Spare { path, file, allocated_to: 0 })
     }
 
-    /// Zero-fills from `allocated_to` to the next step boundary, capped at the nominal segment size. Returns the new
-    /// allocated length.
-    pub fn zero_step(&self, path: &Path, file: &dyn DiskFile, allocated_to: u64) -> Result<u64, WalError> {
-        let step = (allocated_to + 1).next_multiple_of(ZERO_STEP_BYTES);
-        let end = step.min(self.options.segment_bytes).max(allocated_to);
-        write_zeros(path, file, allocated_to, end)?;
-        Ok(end)
-    }
-
     /// Creates a segment: writes the header and first batch to a spare, syncs it, then renames it durably. If the write
     /// or the rename fails, the spare returns to the pool and the log is unchanged.
     ///
@@ -263,7 +257,9 @@ impl Shared {
         let written = spare.file.write_at(0, &bytes).map_err(|error| WalError::io("write", &spare.path, error));
         let allocated = written.and_then(|()| match spare.allocated_to.max(end) {
             // A new file: allocate its first step under the same fsync.
-            to if spare.allocated_to < end => self.zero_step(&spare.path, &*spare.file, to),
+            to if spare.allocated_to < end => {
+                zero_step(&spare.path, &*spare.file, to, self.options.bytes_of_segment(sequence))
+            }
             to => Ok(to),
         });
         match allocated {
@@ -285,6 +281,19 @@ impl Shared {
         self.metrics.set_short_of_space(false);
         Ok((Arc::new(Segment { path, file: spare.file, sequence, nonce }), end, spare.allocated_to))
     }
+}
+
+/// Zero-fills from `allocated_to` to the next step boundary, capped at `segment_bytes`. Returns the new allocated length.
+pub(crate) fn zero_step(
+    path: &Path,
+    file: &dyn DiskFile,
+    allocated_to: u64,
+    segment_bytes: u64,
+) -> Result<u64, WalError> {
+    let step = (allocated_to + 1).next_multiple_of(ZERO_STEP_BYTES);
+    let end = step.min(segment_bytes).max(allocated_to);
+    write_zeros(path, file, allocated_to, end)?;
+    Ok(end)
 }
 
 pub(crate) fn write_zeros(path: &Path, file: &dyn DiskFile, from: u64, to: u64) -> Result<(), WalError> {

@@ -169,7 +169,8 @@ impl LogCopy<'_> {
 
     /// Adds a record, in a new segment if `segment` is full.
     fn append(&self, segment: &mut SegmentWriter, record: &Record<'_>) -> Result<(), WalError> {
-        let is_full = segment.end() + record_bytes(record.body.len()) as u64 > self.shared.options.segment_bytes;
+        let segment_bytes = self.shared.options.bytes_of_segment(segment.header.sequence);
+        let is_full = segment.end() + record_bytes(record.body.len()) as u64 > segment_bytes;
         if is_full && segment.end() > segment.header.preamble_end {
             segment.finish()?;
             *segment = self.create_segment(segment.header.sequence + 1, segment.end())?;

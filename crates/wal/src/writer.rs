@@ -9,7 +9,7 @@ use crate::body;
 use crate::error::WalError;
 use crate::format::{Kind, RECORD_HEADER_BYTES, Record, encode_record, record_bytes};
 use crate::queue::{Completion, Op};
-use crate::segment::Segment;
+use crate::segment::{Segment, zero_step};
 use crate::shared::Shared;
 use crate::state::{Group, Location, LogEntry, Position, WrittenState};
 use quorate_sabotage::rarely;
@@ -247,12 +247,18 @@ impl Writer {
     async fn next_offset(&mut self, body_bytes: usize) -> Result<u64, WalError> {
         let bytes = record_bytes(body_bytes) as u64;
         let empty = self.position == self.preamble_end && self.batch.bytes.is_empty();
-        let full = self.position + self.batch.bytes.len() as u64 + bytes > self.shared.options.segment_bytes;
+        let full = self.position + self.batch.bytes.len() as u64 + bytes > self.segment_bytes();
         if !empty && (full || rarely!(WalRoll)) {
             self.flush().await?;
             self.roll().await?;
         }
         Ok(self.position + self.batch.bytes.len() as u64)
+    }
+
+    /// Where the current segment ends. A file that is already longer than its nominal size is used up.
+    fn segment_bytes(&self) -> u64 {
+        let options = &self.shared.options;
+        options.bytes_of_segment(self.segment.sequence).max(self.allocated_to.min(options.segment_bytes))
     }
 
     /// Writes and syncs the batch, then completes the operations that are fully written.
@@ -282,7 +288,7 @@ impl Writer {
         for completion in self.batch.done.drain(..).rev() {
             completion.complete(Ok(()));
         }
-        if !self.spare_wanted && self.position * 2 >= self.shared.options.segment_bytes {
+        if !self.spare_wanted && self.position * 2 >= self.segment_bytes() {
             self.spare_wanted = true;
             self.shared.pool.want_spare();
         }
@@ -298,7 +304,7 @@ impl Writer {
         if end > self.allocated_to {
             // The file grew, so preallocate the next step for the following batches. This batch is intact even if there
             // is no space for that.
-            let stepped = self.shared.zero_step(path, file, end);
+            let stepped = zero_step(path, file, end, self.segment_bytes());
             self.shared.metrics.set_short_of_space(matches!(stepped, Err(WalError::NoSpace { .. })));
             self.allocated_to = match stepped {
                 Err(WalError::NoSpace { .. }) => end,

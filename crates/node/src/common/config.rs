@@ -104,7 +104,7 @@ pub struct Config {
     /// briefly delays writes, and a restart replays the log since the last one. Named keyspaces take turns, so with
     /// dozens of busy ones, each is flushed less often.
     pub flush_interval: Duration,
-    /// Size of a write-ahead log segment.
+    /// The size that segments of the write-ahead log grow to.
     pub wal_segment_bytes: u64,
     /// How much log is retained for lagging members. Members that are further behind get a snapshot. A large keyspace
     /// retains more, unless this is below its default or [`wal_dir`](Self::wal_dir) is set.

@@ -532,7 +532,7 @@ pub const FLAGS: &[Flag] = &[
         "67108864",
         Bytes,
         Storage,
-        "Size of each WAL segment file; the default shrinks to 1/32 of a small disk",
+        "Size that WAL segment files grow to; the default shrinks to 1/32 of a small disk",
     ),
     used(
         "wal-keep-bytes",

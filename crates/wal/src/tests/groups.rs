@@ -116,3 +116,26 @@ fn a_stored_rewrite_record_keeps_opening() {
         log.close().await;
     });
 }
+
+#[test]
+fn segments_grow_to_the_configured_size_and_pin_only_their_own_size() {
+    const MIB: u64 = 1 << 20;
+    run(async {
+        let disk = FaultDisk::new();
+        let log = open(&disk, &options(3 * MIB)).unwrap();
+        let idle = log.wal.group(1);
+        append(&idle, vec![entry(1, 0, "a")]).await.unwrap();
+        let busy = log.wal.group(2);
+        let mut index = 0;
+        while log.wal.metrics().segments < 5 {
+            append(&busy, vec![entry(1, index, vec![7; 200 << 10])]).await.unwrap();
+            settle().await;
+            index += 1;
+        }
+        let lengths = [1, 2, 3, 4, 5].map(|sequence| disk.open(&segment_path(sequence)).unwrap().len().unwrap());
+        // The last one has a single entry, so its length shows that it was preallocated.
+        assert_eq!(lengths, [MIB, 2 * MIB, 3 * MIB, 3 * MIB, 3 * MIB]);
+        assert_eq!(idle.pinned_bytes(), 9 * MIB);
+        log.close().await;
+    });
+}
