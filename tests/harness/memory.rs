@@ -85,12 +85,12 @@ fn hierarchy() -> Result<(PathBuf, &'static str)> {
     bail!("no memory controller under {}", root.display())
 }
 
-/// Returns the peak RSS of a process in bytes.
+/// Returns the resident memory of a process that the kernel cannot reclaim, in bytes.
 ///
 /// # Errors
 /// When the process has exited.
-pub fn peak_bytes(pid: u32) -> Result<u64> {
-    status_bytes(pid, "VmHWM:")
+pub fn anonymous_bytes(pid: u32) -> Result<u64> {
+    status_bytes(pid, "RssAnon:")
 }
 
 fn status_bytes(pid: u32, name: &str) -> Result<u64> {

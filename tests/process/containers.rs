@@ -1,4 +1,4 @@
-//! What containers and small machines take away: signals, `/tmp`, programs and disk space.
+//! What containers and small machines take away: signals, `/tmp`, programs, threads and disk space.
 
 use quorate_tests::disk::Disk;
 use quorate_tests::tools::skip;
@@ -28,6 +28,10 @@ fn start(home: &mut Home, wrapper: &str, flags: &str) {
 /// Kills the member, which may have exited already, and waits until it has closed its files.
 fn kill(home: &Home) {
     home.run("kill -KILL $(cat pid) || true");
+    wait_for_exit(home);
+}
+
+fn wait_for_exit(home: &Home) {
     home.wait_for("! grep -qs '^State:.[^Z]' /proc/$(cat pid)/task/*/status && echo gone", &["gone"]);
 }
 
@@ -90,7 +94,46 @@ fn a_new_sled_member_survives_a_power_cut_without_the_sync_program() {
 }
 
 mod slow {
+    use futures::future::try_join_all;
+    use quorate_client::{Client, ConnectOptions, GetOptions, Op, Txn};
+    use quorate_testkit::wait::WAIT_TIMEOUT;
+
     use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_burst_of_reads_leaves_threads_for_a_snapshot() {
+        const THREADS_MAX: usize = 64;
+        const KEYS: usize = 4000;
+        let Some(mut home) = privileged_home() else { return };
+        // The limit does not bind root, and counts all threads of a user.
+        let user = 100_000 + std::process::id();
+        let limited = format!(
+            "prlimit --nproc={THREADS_MAX} setpriv --reuid {user} --inh-caps +dac_override --ambient-caps +dac_override"
+        );
+        let endpoint = home.run("echo http://127.0.0.1:2379");
+        let connect = async || Client::connect([endpoint.trim()], ConnectOptions::new().timeout(WAIT_TIMEOUT)).await;
+        start(&mut home, &limited, "");
+        let client = connect().await.unwrap();
+        for first in (0..KEYS).step_by(100) {
+            let puts = (first..first + 100).map(|number| Op::put(format!("k/{number}"), "value", None));
+            client.txn(Txn::new().then(puts)).await.unwrap();
+        }
+        // After a clean restart, no value is in memory.
+        home.run("kill -TERM $(cat pid)");
+        wait_for_exit(&home);
+        start(&mut home, &limited, "");
+
+        let client = connect().await.unwrap();
+        let reads = (0..KEYS).map(|number| match number % 20 {
+            0 => client.get("k/".to_owned(), GetOptions::new().prefix().count_only()),
+            _ => client.get(format!("k/{number}"), GetOptions::new()),
+        });
+        try_join_all(reads).await.unwrap();
+        let threads = home.run("ls /proc/$(cat pid)/task").lines().count();
+        assert!(threads < THREADS_MAX, "the member has {threads} threads");
+        home.run(&format!("{CLIENT} --command-timeout {}s snapshot save file", WAIT_TIMEOUT.as_secs()));
+        client.put("after", "v", None).await.unwrap();
+    }
 
     #[test]
     fn the_log_leaves_room_on_a_small_disk() {

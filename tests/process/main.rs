@@ -24,6 +24,7 @@ mod file_modes;
 mod formats;
 mod frozen_disk;
 mod go;
+mod greedy;
 mod home;
 mod import_export;
 mod keyspace_auth;
