@@ -236,7 +236,10 @@ impl Runner {
 
     /// The connection lives as long as `tasks`.
     async fn grpc_connection(&self, tasks: &mut JoinSet<()>) -> Result<SendRequest<Bytes>> {
-        let (connection, driver) = h2::client::handshake(self.socket().await?).await?;
+        let mut builder = h2::client::Builder::new();
+        // By default, the client would disconnect once it has many small frames that are unread.
+        builder.data_frame_budget(usize::MAX);
+        let (connection, driver) = builder.handshake(self.socket().await?).await?;
         // Calls report the connection's error.
         tasks.spawn(async move { drop(driver.await) });
         Ok(connection)
