@@ -65,6 +65,8 @@ pub use api::{
 };
 pub use cluster::Member;
 pub use cluster::health::{HealthError, MemberHealth, MemberState};
+#[doc(hidden)]
+pub use common::budget;
 pub use common::config::{Config, EngineKind, FsyncObserver, InitialClusterState, REQUEST_BYTES_MAX};
 pub use common::error::Error;
 #[cfg(feature = "metrics")]

@@ -187,6 +187,12 @@ impl Node {
         &self.running().config
     }
 
+    /// The budget of the whole member.
+    #[doc(hidden)]
+    pub fn budget(&self) -> &crate::budget::Budget {
+        &self.default.replica.resources.member_budget
+    }
+
     /// This member's id.
     pub fn member_id(&self) -> MemberId {
         self.running().identity.member_id

@@ -1,6 +1,7 @@
 //! Configuration, errors and other small types that every layer uses.
 
 pub(crate) mod bounded_view;
+pub mod budget;
 pub(crate) mod config;
 pub(crate) mod config_error;
 pub(crate) mod error;
@@ -8,12 +9,10 @@ pub(crate) mod error_code;
 pub(crate) mod fair_share;
 pub(crate) mod ids;
 pub(crate) mod keyspace_kind;
-pub(crate) mod memory_budget;
 #[cfg_attr(not(feature = "metrics"), path = "without_metrics.rs")]
 pub mod metrics;
 pub(crate) mod migration;
 pub(crate) mod options;
-pub(crate) mod permits;
 pub(crate) mod rare_path;
 pub(crate) mod revision_clock;
 pub(crate) mod settings;

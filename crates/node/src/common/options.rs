@@ -50,6 +50,9 @@ pub struct NodeOptions {
     /// How long a deleted keyspace can be [undeleted](crate::Node::undelete_keyspace), rounded up to whole seconds.
     /// `None` is a day, and zero erases it at once. The leader's value applies, so give every member the same one.
     pub trash_retention: Option<Duration>,
+    /// The member's memory, of which watchers, responses and jobs may take 3/8 together. With `None`, only their own
+    /// limits apply.
+    pub memory_bytes: Option<u64>,
 }
 
 /// How much of a keyspace's history stays readable. The current value of every key stays in any case.

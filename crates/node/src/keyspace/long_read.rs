@@ -4,10 +4,9 @@
 //! first runs on the records in memory. If it needs another, it runs again on a thread that may wait for the disk.
 
 use crate::common::bounded_view::BoundedView;
+use crate::common::budget::{Budget, Charge, Use};
 use crate::common::error::Error;
 use crate::common::fair_share::{self, Bulk, SMALL_BYTES_MAX, STEP_BYTES, Share};
-use crate::common::memory_budget::{Charge, MemoryBudget};
-use crate::common::permits::{Permit, Permits};
 use crate::env::disk_reads;
 use futures::stream::{FuturesOrdered, StreamExt};
 use quorate_core::{KeyRange, KeyValue, RangeChunk, RangeCursor, RangeReply, RangeRequest, Rev};
@@ -31,50 +30,30 @@ const KEYS_PER_PACED_PART: usize = 16;
 const KEYS_PER_WINDOW: usize = 1 << 20;
 
 /// Each long read holds its whole response in memory, and running more at once would not make them faster.
-const CONCURRENT_READS_MAX: usize = 4;
-
-/// The permits and memory budget shared by a node's long reads.
-pub(crate) struct LongReads {
-    permits: Permits,
-    /// Memory held by all long reads.
-    pub memory: MemoryBudget,
-}
-
-impl LongReads {
-    /// Creates a limiter with a total memory budget of `bytes_max`.
-    pub fn new(bytes_max: usize) -> Arc<Self> {
-        Arc::new(Self { permits: Permits::new(CONCURRENT_READS_MAX), memory: MemoryBudget::new(bytes_max) })
-    }
-
-    /// The same limits, for another keyspace.
-    pub fn share(&self) -> Arc<Self> {
-        Arc::new(Self { permits: self.permits.share(), memory: self.memory.clone() })
-    }
-
-    /// Waits for a permit.
-    ///
-    /// # Errors
-    /// [`Error::Stopped`].
-    pub async fn acquire(self: &Arc<Self>) -> Result<ReadPermit, Error> {
-        Ok(self.begin(self.permits.acquire().await?))
-    }
-
-    fn begin(&self, permit: Permit) -> ReadPermit {
-        ReadPermit { memory: self.memory.charge(), _permit: permit }
-    }
-}
+pub(super) const CONCURRENT_READS_MAX: usize = 4;
 
 /// Permission to run one long read. Tracks the read's memory until dropped.
 pub(crate) struct ReadPermit {
     memory: Charge,
-    _permit: Permit,
+    _place: Charge,
+}
+
+impl ReadPermit {
+    pub(super) fn new(place: Charge) -> Self {
+        Self { memory: place.budget().empty(Use::Reading), _place: place }
+    }
+
+    /// After an error, the read must free its memory and drop the permit.
+    fn charge(&self, bytes: usize) -> Result<(), Error> {
+        Ok(self.memory.try_add(bytes)?)
+    }
 }
 
 /// Reads a range in key order, yielding between steps. Returns `None` if the read needs a permit and none is available.
 pub(crate) async fn range(
     view: &ReadView,
     request: &RangeRequest,
-    reads: &Arc<LongReads>,
+    budget: &Budget,
     share: &Share,
     read_permit: Option<ReadPermit>,
 ) -> Result<Option<RangeReply>, Error> {
@@ -97,11 +76,11 @@ pub(crate) async fn range(
         };
         // Counting takes time but no memory, so it needs no permit.
         if read_permit.is_none() && chunk.totals.is_none() && !cursor.is_counting() {
-            let Some(permit) = reads.permits.try_acquire() else { return Ok(None) };
-            read_permit = Some(Arc::new(reads.begin(permit)));
+            let Some(place) = budget.try_reserve(Use::LongReads, 1) else { return Ok(None) };
+            read_permit = Some(Arc::new(ReadPermit::new(place)));
         }
         if let Some(read_permit) = &read_permit {
-            read_permit.memory.add(chunk.kvs.iter().map(held_bytes).sum())?;
+            read_permit.charge(chunk.kvs.iter().map(held_bytes).sum())?;
         }
         reply.kvs.extend(chunk.kvs);
         if let Some(totals) = chunk.totals {
@@ -197,7 +176,7 @@ impl PartReader<'_> {
             && !self.share.needs_small_steps()
             && let Some(revs) = cursor.skip_records(self.view, KEYS_PER_PART)
         {
-            self.read_permit.memory.add(revs.len() * size_of::<KeyValue>())?;
+            self.read_permit.charge(revs.len() * size_of::<KeyValue>())?;
             let start = kvs.len();
             kvs.resize_with(start + revs.len(), KeyValue::default);
             wanted.extend(revs.into_iter().zip(start..));
@@ -268,12 +247,12 @@ fn load_part(view: &ReadView, part: &[Wanted], read_permit: &ReadPermit) -> Resu
         step_bytes += kv.key.len() + kv.value.len();
         loaded.push((part[index].1, kv));
         if step_bytes >= BYTES_PER_STEP {
-            charged = read_permit.memory.add(std::mem::take(&mut step_bytes));
+            charged = read_permit.charge(std::mem::take(&mut step_bytes));
         }
         if charged.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     })?;
     charged?;
-    read_permit.memory.add(step_bytes).map(|()| loaded)
+    read_permit.charge(step_bytes).map(|()| loaded)
 }
 
 fn held_bytes(kv: &KeyValue) -> usize {
@@ -342,7 +321,7 @@ pub(crate) fn run_to_completion<T>(
 ) -> Result<T, Error> {
     let spend = |keys: usize, bytes: usize| {
         share.record(fair_share::cost_bytes(keys, bytes));
-        if is_canceled() { Err(Error::Stopped) } else { read_permit.memory.add(bytes) }
+        if is_canceled() { Err(Error::Stopped) } else { read_permit.charge(bytes) }
     };
     let view = BoundedView::new(view, &spend);
     let outcome = read(&view);
@@ -383,7 +362,7 @@ mod tests {
     async fn a_range_that_is_read_in_parts_equals_one_that_is_not() {
         // Only some records fit in the cache.
         let store = store_with(StoreConfig { cache_bytes_max: 200_000, ..StoreConfig::default() });
-        let reads = LongReads::new(usize::MAX);
+        let reads = Budget::new(None);
         store.flush().unwrap();
         let view = store.view();
         for start in ["0000", "0001", "8749", "8750", "8751"] {
@@ -394,10 +373,10 @@ mod tests {
             }
         }
         let all = RangeRequest::new(KeyRange::From { start: "0".into() });
-        let small = LongReads::new(5000 * size_of::<KeyValue>());
+        let small = Budget::new(None).with_cap(Use::Reading, 5000 * size_of::<KeyValue>());
         let result = range(&view, &all, &small, &Share::new(1), None).await;
         assert!(matches!(result, Err(Error::AnswerTooLarge { .. } | Error::TooManyAnswerBytes)));
-        assert_eq!(small.memory.used_bytes(), 0);
+        assert_eq!(small.used(Use::Reading), 0);
     }
 
     #[test]
@@ -420,7 +399,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn pacing_delays_only_large_ranges_and_changes_no_result() {
         let view = store().view();
-        let reads = LongReads::new(usize::MAX);
+        let reads = Budget::new(None);
         let share = Share::new(1);
         let neighbour = share.neighbour();
         share.record(1 << 30);

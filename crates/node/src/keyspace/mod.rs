@@ -14,7 +14,7 @@ mod maintenance;
 mod options;
 mod progress;
 mod proposal;
-mod proposal_memory;
+mod proposal_charge;
 mod proposer;
 mod purge;
 mod quota;
@@ -38,6 +38,7 @@ pub(crate) use state::{GroupMetrics, GroupState};
 pub(crate) use tokens::Tokens;
 
 use self::watch::{History, ProgressJitter, WatchHub, WatchOptions};
+use crate::common::budget::Budget;
 use crate::common::error::{Error, FatalError};
 use crate::common::fair_share::Share;
 use crate::common::ids::KeyspaceId;
@@ -53,7 +54,7 @@ pub(crate) use archive_hold::Backup;
 use bytes::Bytes;
 use lease_forwarder::LeaseForwarder;
 use proposal::Proposal;
-use proposal_memory::{ProposalMemory, Reserved};
+use proposal_charge::Reserved;
 use proposer::{Forwarded, Proposer};
 use quorate_core::{Caller, Command, MemberId, Record, Rejection, Reply, Rev, Revision, Term};
 use quorate_proto::peer as pb;
@@ -98,6 +99,7 @@ pub(crate) struct GroupOptions {
     /// For a named keyspace: the default keyspace's store, which has the members' names and URLs.
     pub cluster_store: Option<Arc<Store>>,
     pub share: Arc<Share>,
+    pub budget: Budget,
 }
 
 /// A running group.
@@ -111,7 +113,6 @@ pub(crate) struct Group {
     forwarded: mpsc::Sender<Forwarded>,
     reads: ReadIndex,
     lease_forwarder: LeaseForwarder,
-    proposal_memory: ProposalMemory,
     pub(crate) space: Space,
     pub(crate) log: GroupLog,
     pub(crate) archive_hold: ArchiveHold,
@@ -187,7 +188,6 @@ impl Group {
         let reads = ReadIndex::spawn(state.clone(), raft.clone(), peers.clone(), role.clone(), &options);
         let lease_forwarder =
             LeaseForwarder::spawn(&supervisor, peers.clone(), group, raft.clone(), options.read_timeout);
-        let proposal_memory = ProposalMemory::new(options.inflight_bytes_max);
         let space = Space::new(options.quota_bytes, options.alarm_sticky);
         let group = Arc::new(Self {
             state,
@@ -199,7 +199,6 @@ impl Group {
             forwarded,
             reads,
             lease_forwarder,
-            proposal_memory,
             space,
             log,
             archive_hold: ArchiveHold::default(),
@@ -302,9 +301,13 @@ impl Group {
             Box::pin(self.sleep_unless_stopped(end)).await?;
         }
         let cost = validate::proposal(caller, &command)?;
-        let memory_bytes = self.proposal_memory.cost(cost as usize, copied_bytes).ok_or(Error::TooManyProposalBytes)?;
+        if cost as usize > self.options.inflight_bytes_max {
+            return Err(Error::TooManyProposalBytes);
+        }
+        // The values that a write stores again without containing them count too.
+        let memory_bytes = (cost as usize).saturating_add(copied_bytes).min(self.options.inflight_bytes_max);
         let began = Instant::now();
-        let _memory = match self.proposal_memory.try_reserve(memory_bytes) {
+        let _memory = match proposal_charge::try_reserve(&self.options.budget, memory_bytes) {
             Some(memory) => memory,
             None => Box::pin(self.wait_for_memory(memory_bytes)).await?,
         };
@@ -350,17 +353,17 @@ impl Group {
     }
 
     /// Waits for room among the proposals in flight. After any error, nothing has been proposed.
-    async fn wait_for_memory(&self, bytes: usize) -> Result<Reserved<'_>, Error> {
+    async fn wait_for_memory(&self, bytes: usize) -> Result<Reserved, Error> {
         let began = Instant::now();
         let timeout = self.options.write_timeout;
-        let reserve = in_real_time(self.state.env.as_ref(), self.proposal_memory.reserve(bytes));
+        let reserve = in_real_time(self.state.env.as_ref(), proposal_charge::reserve(&self.options.budget, bytes));
         let reserved = tokio::time::timeout(timeout, reserve).await;
         // The room became free because other writes have timed out. This one must not take as long again.
         if began.elapsed() > timeout / 2 && !self.has_leader() {
             return Err(Error::NoLeader);
         }
         self.check_not_held()?;
-        self.state.failure().map_or(reserved.map_err(|_| Error::TooManyProposalBytes), Err)
+        self.state.failure().map_or(reserved.unwrap_or(Err(Error::TooManyProposalBytes)), Err)
     }
 
     /// Omits the caller while auth is disabled, which keeps entries short and readable by versions that predate

@@ -44,6 +44,7 @@ pub(crate) fn group_options(config: &Config, env: &Arc<dyn Env>, resources: &Res
             hub_watchers_max: config.watchers_max,
             queue_events_max: config.watch_queue_events_max,
             hub_queue_bytes_max: config.watch_queues_bytes_max,
+            budget: resources.client_budget.clone(),
             ..WatchOptions::default()
         },
         // As in etcd, add up to 10% so that streams do not all send progress notifications at once.
@@ -51,6 +52,7 @@ pub(crate) fn group_options(config: &Config, env: &Arc<dyn Env>, resources: &Res
         early_commit: !config.options.disable_early_commit,
         cluster_store: None,
         share: resources.fair_share.clone(),
+        budget: resources.budget.clone(),
     }
 }
 

@@ -1,21 +1,23 @@
 //! The limits that a member's keyspaces share.
 
-use super::long_read::LongReads;
+use super::long_read::{self, ReadPermit};
 use super::maintenance::{FlushTurns, IndexMemory};
-use super::watch::WatchMemory;
+use super::proposal_charge;
+use crate::common::budget::{Budget, Use};
 use crate::common::config::Config;
+use crate::common::error::Error;
 use crate::common::fair_share::Share;
-use crate::common::memory_budget::MemoryBudget;
-use crate::common::permits::Permits;
 use quorate_storage::SharedCache;
 use std::sync::Arc;
 
 /// One keyspace's access to the member's resources.
 pub(crate) struct Resources {
     pub fair_share: Arc<Share>,
-    pub full_scans: Permits,
-    pub long_reads: Arc<LongReads>,
-    pub watch_memory: WatchMemory,
+    pub member_budget: Budget,
+    /// For the keyspace's work. The default keyspace may use the whole member's.
+    pub budget: Budget,
+    /// For what the keyspace's clients hold. Even the default keyspace has only a share of that.
+    pub client_budget: Budget,
     pub index_memory: Arc<IndexMemory>,
     pub record_cache: Arc<SharedCache>,
     pub flush_turns: FlushTurns,
@@ -25,16 +27,21 @@ pub(crate) struct Resources {
 
 impl Resources {
     /// Creates the member's resources, for the default keyspace.
-    pub fn new(config: &Config) -> Self {
-        let long_reads = LongReads::new(config.answer_bytes_max);
+    pub fn new(config: &Config, keyspace: &str) -> Self {
+        let budget = Budget::new(config.options.memory_bytes)
+            .with_cap(Use::Scans, config.heavy_max)
+            .with_cap(Use::LongReads, long_read::CONCURRENT_READS_MAX)
+            .with_cap(Use::Reading, config.answer_bytes_max)
+            .with_cap(Use::WatchHistory, config.answer_bytes_max)
+            .with_cap(Use::WatchEvents, config.watch_queues_bytes_max);
+        let backlog_bytes_max = budget.memory_bytes() / 16;
+        let budget = budget.with_cap(Use::WatchBacklog, backlog_bytes_max);
+        let budget = proposal_charge::with_caps(budget, config.inflight_bytes_max);
         Self {
             fair_share: Share::new(crate::env::cores()),
-            full_scans: Permits::new(config.heavy_max),
-            watch_memory: WatchMemory {
-                history: MemoryBudget::new(config.answer_bytes_max),
-                messages: long_reads.memory.clone(),
-            },
-            long_reads,
+            member_budget: budget.clone(),
+            client_budget: budget.keyspace(keyspace),
+            budget,
             index_memory: IndexMemory::new(if config.quota_bytes < 0 { u64::MAX } else { config.index_bytes_max }),
             record_cache: SharedCache::new(config.record_cache_bytes),
             flush_turns: FlushTurns::default(),
@@ -42,13 +49,18 @@ impl Resources {
         }
     }
 
+    /// Waits for permission to run a long read.
+    pub async fn begin_long_read(&self) -> Result<ReadPermit, Error> {
+        Ok(ReadPermit::new(self.budget.reserve(Use::LongReads, 1).await?))
+    }
+
     /// The same resources, for a named keyspace.
-    pub fn share(&self) -> Self {
+    pub fn share(&self, keyspace: &str) -> Self {
         Self {
             fair_share: self.fair_share.neighbour(),
-            full_scans: self.full_scans.share(),
-            long_reads: self.long_reads.share(),
-            watch_memory: self.watch_memory.clone(),
+            member_budget: self.member_budget.clone(),
+            budget: self.budget.keyspace(keyspace),
+            client_budget: self.budget.keyspace(keyspace),
             index_memory: self.index_memory.clone(),
             record_cache: self.record_cache.clone(),
             flush_turns: self.named_flush_turns.clone(),

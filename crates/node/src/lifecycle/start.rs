@@ -120,8 +120,8 @@ async fn start_once(
         known_directory(store.clone()),
     );
     let member = identity.member_id;
-    let resources = Resources::new(&config);
-    let hashing = HashRunner::new(env.clone(), store.clone(), resources.full_scans.clone());
+    let resources = Resources::new(&config, DEFAULT_KEYSPACE);
+    let hashing = HashRunner::new(env.clone(), store.clone(), resources.budget.clone());
     let sequence = StartSequence::new(config.clone());
     if !forced {
         config.start_progress.enter(StartStage::Comparing);

@@ -118,7 +118,7 @@ impl LocalKeyspace {
     ) -> Result<(ReadView, T), Error> {
         // Hold no view while waiting for a permit, and no permit while waiting for the leader.
         drop(self.read_view(range, serializable).await?);
-        let permit = self.replica.resources.long_reads.acquire().await?;
+        let permit = self.replica.resources.begin_long_read().await?;
         let view = self.read_view(range, true).await?;
         let work = move |_: &dyn Fn() -> bool| {
             let _permit = permit;

@@ -132,7 +132,7 @@ impl LocalKeyspace {
         let deadline = Instant::now() + self.group().options.write_timeout;
         let mut backoff = Backoff::URGENT;
         loop {
-            let permit = self.replica.resources.long_reads.acquire().await?;
+            let permit = self.replica.resources.begin_long_read().await?;
             match self.read_on_thread(view.clone(), permit, read.clone()).await {
                 Err(Error::TooManyAnswerBytes) if Instant::now() < deadline => backoff.wait().await,
                 Err(Error::TooManyAnswerBytes | Error::AnswerTooLarge { .. }) => {

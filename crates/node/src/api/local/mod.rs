@@ -14,6 +14,7 @@ pub use read::RangeReader;
 
 use crate::api::{Header, Keyspace, WithHeader};
 use crate::cluster::membership;
+use crate::common::budget::Use;
 use crate::common::error::Error;
 use crate::common::stages::{self, Stage};
 use crate::keyspace::watch::{WatchControl, WatchCreate, WatchStream};
@@ -112,9 +113,7 @@ impl LocalKeyspace {
     }
 
     pub fn watch_stream(&self) -> (WatchControl, WatchStream) {
-        let (control, mut stream) = self.group().state.hub.stream();
-        stream.limit_memory(self.replica.resources.watch_memory.clone());
-        (control, stream)
+        self.group().state.hub.stream()
     }
 
     pub(super) fn check_watch(&self, create: &WatchCreate) -> Result<(), Error> {
@@ -206,7 +205,7 @@ impl LocalKeyspace {
         name: &'static str,
         work: impl FnOnce(&dyn Fn() -> bool) -> T + Send + 'static,
     ) -> Result<T, Error> {
-        let permit = self.replica.resources.full_scans.try_acquire().ok_or(Error::TooManyHeavy)?;
+        let permit = self.replica.resources.budget.try_reserve(Use::Scans, 1).ok_or(Error::TooManyHeavy)?;
         let work = move |is_canceled: &dyn Fn() -> bool| {
             let _permit = permit;
             work(is_canceled)

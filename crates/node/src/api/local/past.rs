@@ -162,7 +162,7 @@ impl LocalKeyspace {
     async fn archived_range(&self, request: pb::RangeRequest, point: Archived) -> Result<pb::RangeResponse, Error> {
         let request = RangeRequest { revision: point.revision, ..wire::range_request(request)? };
         validate::range(&request)?;
-        let permit = self.replica.resources.long_reads.acquire().await?;
+        let permit = self.replica.resources.begin_long_read().await?;
         let read = move |view: &BoundedView<'_>| Ok(quorate_core::range(view, &request)??);
         let reply = self.read_on_thread(point.period.view.clone(), permit, read).await?;
         Ok(wire::range_response(wire::header(self.header()), reply))

@@ -41,14 +41,14 @@ impl LocalKeyspace {
             let header = self.header_at(view.revision());
             let began = Instant::now();
             let resources = &self.replica.resources;
-            let body = long_read::range(&view, &request, &resources.long_reads, &resources.fair_share, permit).await;
+            let body = long_read::range(&view, &request, &resources.budget, &resources.fair_share, permit).await;
             stages::record(Stage::Engine, began.elapsed());
             if let Some(body) = body? {
                 return Ok(WithHeader { header, body });
             }
             // Hold nothing while waiting for a permit. The read then restarts, possibly at a later revision.
             drop(view);
-            permit = Some(self.replica.resources.long_reads.acquire().await?);
+            permit = Some(self.replica.resources.begin_long_read().await?);
         }
     }
 
@@ -94,7 +94,7 @@ impl LocalKeyspace {
         &self,
         read: impl Fn(&BoundedView<'_>) -> Result<T, Error> + Send + 'static,
     ) -> Result<WithHeader<T>, Error> {
-        let permit = self.replica.resources.long_reads.acquire().await?;
+        let permit = self.replica.resources.begin_long_read().await?;
         let _turn = self.group().state.share.turn(Bulk::Read).await;
         self.check_running()?;
         let view = self.group().state.data_view()?;

@@ -70,7 +70,7 @@ impl Starter {
         pool: &mut MaintenancePool,
     ) -> Result<Arc<Replica>, Error> {
         let env = &self.storage.env;
-        let resources = self.default.resources.share();
+        let resources = self.default.resources.share(&record.name);
         let launch = Launch {
             keyspace: &record.name,
             keyspace_id: KeyspaceId::new(record.id),
@@ -83,7 +83,7 @@ impl Starter {
             wal: &self.storage.wal,
             log,
             has_run,
-            hashing: HashRunner::new(env.clone(), store, resources.full_scans.clone()),
+            hashing: HashRunner::new(env.clone(), store, resources.budget.clone()),
             resources,
         };
         let (replica, maintenance) = launch.start().await?;

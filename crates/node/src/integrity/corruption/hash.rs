@@ -1,7 +1,7 @@
 //! Hashes this member's history in steps on a dedicated thread.
 
+use crate::common::budget::{Budget, Charge, Use};
 use crate::common::error::Error;
-use crate::common::permits::{Permit, Permits};
 use crate::env::Env;
 use quorate_core::Revision;
 use quorate_storage::{HashKv, Hasher, Store, with_low_priority};
@@ -24,13 +24,13 @@ pub(crate) struct HashRunner {
     env: Arc<dyn Env>,
     store: Arc<Store>,
     /// Limits concurrent full scans.
-    full_scans: Permits,
+    budget: Budget,
 }
 
 impl HashRunner {
-    /// `full_scans` limits how many hashes and other full scans run at once.
-    pub(crate) fn new(env: Arc<dyn Env>, store: Arc<Store>, full_scans: Permits) -> Self {
-        Self { env, store, full_scans }
+    /// `budget` limits how many hashes and other full scans run at once.
+    pub(crate) fn new(env: Arc<dyn Env>, store: Arc<Store>, budget: Budget) -> Self {
+        Self { env, store, budget }
     }
 
     /// The store that is hashed.
@@ -43,24 +43,24 @@ impl HashRunner {
     /// # Errors
     /// The revision is compacted or in the future, too many full scans are running, or the disk fails.
     pub(crate) async fn unthrottled(&self, revision: Revision) -> Result<HashKv, Error> {
-        let permit = self.full_scans.try_acquire().ok_or(Error::TooManyHeavy)?;
+        let permit = self.budget.try_reserve(Use::Scans, 1).ok_or(Error::TooManyHeavy)?;
         self.run(self.store.hasher(revision)?, permit, Duration::ZERO).await
     }
 
     /// Hashes with throttling, to leave CPU and disk for other work. Waits for a permit.
     pub(crate) async fn throttled(&self, revision: Revision) -> Result<HashKv, Error> {
-        let permit = self.full_scans.acquire().await?;
+        let permit = self.budget.reserve(Use::Scans, 1).await?;
         self.run(self.store.hasher(revision)?, permit, THROTTLE_TIME_MAX).await
     }
 
     /// See [`Store::compaction_hasher`]. For clients only: peers, including older versions, may not have this hash.
     pub(crate) async fn of_compaction(&self, revision: Revision) -> Result<Option<HashKv>, Error> {
         let Some(hasher) = self.store.compaction_hasher(revision) else { return Ok(None) };
-        let permit = self.full_scans.try_acquire().ok_or(Error::TooManyHeavy)?;
+        let permit = self.budget.try_reserve(Use::Scans, 1).ok_or(Error::TooManyHeavy)?;
         self.run(hasher, permit, Duration::ZERO).await.map(Some)
     }
 
-    async fn run(&self, mut hasher: Hasher, permit: Permit, throttle_for: Duration) -> Result<HashKv, Error> {
+    async fn run(&self, mut hasher: Hasher, permit: Charge, throttle_for: Duration) -> Result<HashKv, Error> {
         let (sender, receiver) = oneshot::channel();
         let env = self.env.clone();
         let task = async move {

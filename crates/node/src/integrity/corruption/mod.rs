@@ -239,7 +239,7 @@ pub(crate) fn to_reply(hash: HashKv) -> pb::HashReply {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::common::permits::Permits;
+    use crate::common::budget::Budget;
     use crate::env::OsEnv;
     use quorate_core::{Delta, GroupId};
     use quorate_storage::engine::MemoryEngine;
@@ -249,7 +249,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn compaction_checks_back_off_after_a_slow_check() {
         let store = Store::open(Arc::new(MemoryEngine::default()), GroupId::DEFAULT, StoreConfig::default()).unwrap();
-        let hashing = HashRunner::new(Arc::new(OsEnv::new()), Arc::new(store), Permits::new(1));
+        let hashing = HashRunner::new(Arc::new(OsEnv::new()), Arc::new(store), Budget::new(None));
         let schedule = Schedule { interval: Duration::ZERO, compaction_interval: Duration::from_secs(1) };
         let mut checks = CorruptionChecks::new(Weak::new(), hashing, schedule);
         tokio::time::advance(Duration::from_secs(1)).await;

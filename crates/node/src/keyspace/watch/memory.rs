@@ -3,9 +3,9 @@
 //! A stream that finds the memory in use waits for it. A watcher is canceled if it alone needs more than the limit, or
 //! if the memory stays in use for too long.
 
+use crate::common::budget::{Budget, Charge, Use};
 use crate::common::error::Error;
-use crate::common::memory_budget::{Charge, MemoryBudget};
-use quorate_core::{Record, Revision};
+use quorate_core::{KeyRange, Record, Revision};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -14,27 +14,22 @@ use tokio::time::Instant;
 /// them at this size.
 pub(super) const UNCHARGED_BYTES: usize = 4 << 20;
 
+/// The memory of a watcher, apart from its keys.
+const WATCHER_BYTES: usize = 768;
+
+/// A stream with more watchers than this leaves the last of the memory to the others.
+pub(super) const FEW_WATCHERS: usize = 64;
+
+/// The memory of a watcher, whose keys are in its request, in the index and in its stream's rights.
+pub(super) fn watcher_bytes(range: &KeyRange) -> usize {
+    WATCHER_BYTES + 2 * range.bytes()
+}
+
 /// The delay before a stream asks for memory again.
 const BACKOFF: Duration = Duration::from_millis(100);
 
 /// How long a stream waits for memory. A stalled client can hold its part indefinitely.
 const WAIT_MAX: Duration = Duration::from_secs(30);
-
-/// The budgets that a member's watch streams share.
-#[derive(Clone)]
-pub(crate) struct WatchMemory {
-    /// Records that were read from history, until their stream's client has taken them.
-    pub history: MemoryBudget,
-    /// Previous values, while the message that carries them is built. This is separate from `history`, so that a stream
-    /// never waits for memory that it holds itself.
-    pub messages: MemoryBudget,
-}
-
-impl Default for WatchMemory {
-    fn default() -> Self {
-        Self { history: MemoryBudget::new(usize::MAX), messages: MemoryBudget::new(usize::MAX) }
-    }
-}
 
 /// The records that one watcher receives in one or more messages.
 #[derive(Default)]
@@ -45,15 +40,15 @@ pub(super) struct Records {
 
 impl Records {
     /// Counts `bytes` against `budget` until the records are dropped.
-    pub fn charge(&mut self, budget: &MemoryBudget, bytes: usize) -> Result<(), Error> {
-        self.charge.get_or_insert_with(|| budget.charge()).add(bytes)
+    pub fn charge(&mut self, budget: &Budget, bytes: usize) -> Result<(), Error> {
+        Ok(self.charge.get_or_insert_with(|| budget.empty(Use::WatchHistory)).try_add(bytes)?)
     }
 }
 
 /// A revision for which a watcher got no memory.
 pub(super) struct Shortage {
     pub revision: Revision,
-    /// As returned by [`Charge::add`].
+    /// [`Error::TooManyAnswerBytes`] if a later attempt may succeed.
     pub error: Error,
 }
 
@@ -71,6 +66,11 @@ impl MemoryWait {
         let may_retry = shortage.error == Error::TooManyAnswerBytes && now < *self.since.get_or_insert(now) + WAIT_MAX;
         self.retry_at = may_retry.then(|| now + BACKOFF).or(self.retry_at);
         may_retry
+    }
+
+    /// Schedules another attempt, however long the stream has waited.
+    pub fn back_off(&mut self) {
+        self.retry_at = Some(Instant::now() + BACKOFF);
     }
 
     /// When the next attempt is due, if one is scheduled.

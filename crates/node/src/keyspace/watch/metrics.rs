@@ -1,7 +1,11 @@
 //! Watch metrics, stored in atomics so that they can be read without a lock.
 
-use std::sync::Arc;
+use crate::common::budget::{Budget, Charge, Use};
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+/// Queued events are charged in steps of this size, and the first is free, so that few events touch the budget.
+const CHARGE_STEP_BYTES: usize = 64 << 10;
 
 /// The gauges and counters of one hub. Each is exact, but reading several does not give a consistent snapshot.
 #[derive(Debug, Default)]
@@ -12,6 +16,7 @@ pub struct WatchMetrics {
     slow_watchers: AtomicU64,
     pending_events: AtomicU64,
     pending_bytes: AtomicU64,
+    pending_charge: OnceLock<Charge>,
     events_total: AtomicU64,
     overflows_total: AtomicU64,
 }
@@ -57,6 +62,13 @@ impl WatchMetrics {
         self.overflows_total.load(Ordering::Relaxed)
     }
 
+    /// Whether the budget has room for this many more queued bytes.
+    pub(super) fn try_charge_pending(&self, bytes: usize, budget: &Budget) -> bool {
+        let charge = self.pending_charge.get_or_init(|| budget.empty(Use::WatchEvents));
+        let missing = (self.pending_bytes() as usize + bytes).saturating_sub(charge.amount() + CHARGE_STEP_BYTES);
+        missing == 0 || charge.try_add(missing.next_multiple_of(CHARGE_STEP_BYTES)).is_ok()
+    }
+
     pub(super) fn pending_add(&self, events: usize, bytes: usize) {
         self.pending_events.fetch_add(events as u64, Ordering::Relaxed);
         self.pending_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
@@ -64,7 +76,10 @@ impl WatchMetrics {
 
     pub(super) fn pending_sub(&self, events: usize, bytes: usize) {
         self.pending_events.fetch_sub(events as u64, Ordering::Relaxed);
-        self.pending_bytes.fetch_sub(bytes as u64, Ordering::Relaxed);
+        let left = self.pending_bytes.fetch_sub(bytes as u64, Ordering::Relaxed) as usize - bytes;
+        if let Some(charge) = self.pending_charge.get().filter(|charge| charge.amount() >= left + CHARGE_STEP_BYTES) {
+            charge.resize(left - left % CHARGE_STEP_BYTES);
+        }
     }
 
     pub(super) fn delivered(&self, events: usize) {

@@ -58,11 +58,11 @@ mod types;
 
 pub use hub::WatchHub;
 pub use inbox::WatchControl;
-pub(crate) use memory::WatchMemory;
 pub use metrics::WatchMetrics;
 pub use stream::WatchStream;
 pub use types::{MessageDetails, WatchCreate, WatchEvent, WatchMessage};
 
+use crate::common::budget::Budget;
 use crate::common::error::Error;
 use quorate_core::{Record, Rev, Revision};
 use std::ops::ControlFlow;
@@ -133,6 +133,9 @@ pub struct WatchOptions {
     pub message_revisions_max: usize,
     /// The size at which a message or chunk of history takes no more revisions. In a message, `prev_kv` counts too.
     pub message_bytes_max: usize,
+    /// Watchers and their events are charged to it.
+    #[doc(hidden)]
+    pub budget: Budget,
 }
 
 impl Default for WatchOptions {
@@ -148,6 +151,7 @@ impl Default for WatchOptions {
             fan_out_events_max: 1 << 20,
             message_revisions_max: 1000,
             message_bytes_max: 1 << 20,
+            budget: Budget::new(None),
         }
     }
 }

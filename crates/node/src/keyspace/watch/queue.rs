@@ -40,7 +40,8 @@ impl Queue {
         let bytes: usize = batch.iter().map(|record| event_bytes(record)).sum();
         let fits = self.events.len() + batch.len() <= options.queue_events_max
             && self.bytes + bytes <= options.queue_bytes_max
-            && self.metrics.pending_bytes() + bytes as u64 <= options.hub_queue_bytes_max as u64;
+            && self.metrics.pending_bytes() + bytes as u64 <= options.hub_queue_bytes_max as u64
+            && self.metrics.try_charge_pending(bytes, &options.budget);
         if !fits || rarely!(WatchOverflow) {
             let first = self.events.front().or(batch.first());
             return first.map_or(Ok(()), |record| Err(record.rev.main));

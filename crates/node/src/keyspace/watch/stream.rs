@@ -4,10 +4,11 @@ use super::history_scheduler::Ticket;
 use super::hub::{HubFull, Shared, Token, WATCHERS_PER_LOCK, wants};
 use super::inbox::{Delivery, Inbox, Request};
 use super::index::Index;
-use super::memory::{MemoryWait, Records, Shortage, UNCHARGED_BYTES, WatchMemory};
+use super::memory::{FEW_WATCHERS, MemoryWait, Records, Shortage, UNCHARGED_BYTES, watcher_bytes};
 use super::metrics::Counted;
 use super::queue::{MessageSize, event_bytes};
 use super::{MessageDetails, WatchCreate, WatchEvent, WatchMessage};
+use crate::common::budget::{CALL_BYTES, Charge, Use};
 use crate::common::error::Error;
 use crate::env::disk_reads;
 use quorate_core::{KeyValue, Record, Rejection, Revision};
@@ -41,8 +42,10 @@ pub struct WatchStream {
     history_is_next: bool,
     /// This stream's position in the history scheduler.
     ticket: Ticket,
-    memory: WatchMemory,
-    /// The waits for [`WatchMemory::history`] and [`WatchMemory::messages`].
+    /// The chunk of history in `outbox`, apart from its large revisions.
+    backlog: Charge,
+    /// The waits for memory to read history, and to build a message. They have separate caps, so that a stream never
+    /// waits for memory that it holds itself.
     history_wait: MemoryWait,
     message_wait: MemoryWait,
     /// About the message that was returned last.
@@ -58,6 +61,7 @@ struct Watcher {
     quiet: bool,
     accepts_fragments: bool,
     _counted: [Counted; 2],
+    _memory: Charge,
 }
 
 enum WatcherState {
@@ -113,6 +117,7 @@ impl Drop for NextGuard<'_> {
 struct Chunk {
     end: Revision,
     found: BTreeMap<i64, Records>,
+    kept_bytes: usize,
     /// The watchers that get nothing from this chunk, for lack of memory.
     shortages: BTreeMap<i64, Shortage>,
 }
@@ -120,6 +125,7 @@ struct Chunk {
 impl WatchStream {
     pub(super) fn new(hub: Arc<Shared>, inbox: Arc<Inbox>, id: Token) -> Self {
         let _counted = Counted::stream(&hub.metrics);
+        let backlog = hub.options.budget.empty(Use::WatchBacklog);
         Self {
             hub,
             inbox,
@@ -134,17 +140,13 @@ impl WatchStream {
             notify_at: None,
             history_is_next: false,
             ticket: Ticket::default(),
-            memory: WatchMemory::default(),
+            backlog,
             history_wait: MemoryWait::default(),
             message_wait: MemoryWait::default(),
             details: MessageDetails::default(),
             failed: false,
             _counted,
         }
-    }
-
-    pub(crate) fn limit_memory(&mut self, memory: WatchMemory) {
-        self.memory = memory;
     }
 
     /// Lets a watcher receive a large revision in consecutive messages, so that it is never canceled for the size of
@@ -224,8 +226,13 @@ impl WatchStream {
         }
         let may_read_history = !self.history_wait.is_backing_off();
         if let Some(outgoing) = self.outbox.pop_front() {
-            return self.finish(outgoing).unwrap_or_else(|error| self.fail(&error));
+            let step = self.finish(outgoing).unwrap_or_else(|error| self.fail(&error));
+            if self.outbox.is_empty() {
+                self.backlog.resize(0);
+            }
+            return step;
         }
+        self.backlog.resize(0);
         if let Some(request) = self.inbox.take_request() {
             self.serve(request);
             return Step::More;
@@ -323,10 +330,16 @@ impl WatchStream {
         }
         let watch_id = if create.watch_id == 0 { self.free_watch_id() } else { create.watch_id };
         let create = Arc::new(create);
-        let admission = self
-            .hub
-            .admit(&self.inbox, watch_id, &create)
-            .map_err(|HubFull| "etcdserver: too many requests: too many watchers on this member (--max-watchers)")?;
+        let too_many = "etcdserver: too many requests: too many watchers on this member (--max-watchers)";
+        let memory = self.hub.options.budget.empty(Use::Watchers);
+        if self.watchers.is_empty() && create.range.bytes() <= CALL_BYTES / 4 {
+            // The stream has been admitted, perhaps from the reserve, and is useless without a watcher.
+            memory.resize(watcher_bytes(&create.range));
+        } else {
+            let is_sparing = self.watchers.len() > FEW_WATCHERS;
+            memory.try_add_sparing(watcher_bytes(&create.range), is_sparing).map_err(|_| too_many)?;
+        }
+        let admission = self.hub.admit(&self.inbox, watch_id, &create).map_err(|HubFull| too_many)?;
         let state = match admission.live {
             Some(token) => WatcherState::Live { token },
             None => self.start_catching_up(watch_id, &create, create.start_revision),
@@ -337,7 +350,14 @@ impl WatchStream {
         self.compacted.remove(&watch_id);
         self.watchers.insert(
             watch_id,
-            Watcher { create, state, quiet: true, accepts_fragments: false, _counted: admission.counted },
+            Watcher {
+                create,
+                state,
+                quiet: true,
+                accepts_fragments: false,
+                _counted: admission.counted,
+                _memory: memory,
+            },
         );
         self.emit(WatchMessage::Created { watch_id, revision: admission.revision });
         Ok(())
@@ -388,6 +408,10 @@ impl WatchStream {
         self.cancel_compacted();
         self.cancel_skipped();
         let Some((from, _)) = self.behind.first().copied() else { return Ok(()) };
+        if self.hub.options.budget.is_full(Use::WatchBacklog) {
+            self.history_wait.back_off();
+            return Ok(());
+        }
         let chunk = match self.read_chunk(from, self.hub.published()) {
             // A compaction raced with the read. The next step cancels the watchers that it overtook.
             Err(Error::Rejected(Rejection::Compacted)) if self.hub.history.compacted() > from => return Ok(()),
@@ -397,6 +421,7 @@ impl WatchStream {
         // deleting, so watchers that survive this check have missed nothing.
         self.cancel_compacted();
         let store_revision = Some(self.hub.published());
+        self.backlog.resize(chunk.kept_bytes.min(UNCHARGED_BYTES));
         for (watch_id, records) in chunk.found {
             if self.watchers.contains_key(&watch_id) {
                 let events = Events { watch_id, revision: chunk.end, records, sent: 0, store_revision };
@@ -473,8 +498,7 @@ impl WatchStream {
         // A lagging watcher always needs a published revision. Otherwise it would already have gone live.
         debug_assert!(from <= to, "{from} is not published");
         let mut size = MessageSize::new(&self.hub.options);
-        let mut chunk = Chunk { end: to, found: BTreeMap::new(), shortages: BTreeMap::new() };
-        let mut kept_bytes = 0;
+        let mut chunk = Chunk { end: to, found: BTreeMap::new(), kept_bytes: 0, shortages: BTreeMap::new() };
         let mut wanted_by = Vec::new();
         self.hub.history.scan(from, to, &mut |record| {
             if !size.add(&record) {
@@ -493,9 +517,9 @@ impl WatchStream {
                 for watch_id in wanted_by.drain(..) {
                     let records = chunk.found.entry(watch_id).or_default();
                     records.list.push(record.clone());
-                    kept_bytes += bytes;
-                    if kept_bytes > UNCHARGED_BYTES
-                        && let Err(error) = records.charge(&self.memory.history, bytes)
+                    chunk.kept_bytes += bytes;
+                    if chunk.kept_bytes > UNCHARGED_BYTES
+                        && let Err(error) = records.charge(&self.hub.options.budget, bytes)
                     {
                         chunk.found.remove(&watch_id);
                         chunk.shortages.insert(watch_id, Shortage { revision: record.rev.main, error });
@@ -627,10 +651,10 @@ impl WatchStream {
             if !accepts_fragments
                 && size.bytes() > UNCHARGED_BYTES
                 && let Err(error) = charge
-                    .get_or_insert_with(|| self.memory.messages.charge())
-                    .add(size_of::<WatchEvent>() + prev_bytes)
+                    .get_or_insert_with(|| self.hub.options.budget.empty(Use::Reading))
+                    .try_add(size_of::<WatchEvent>() + prev_bytes)
             {
-                let shortage = Shortage { revision: record.rev.main, error };
+                let shortage = Shortage { revision: record.rev.main, error: error.into() };
                 return Ok(self.retry_or_cancel(pending, &shortage));
             }
             events.push(WatchEvent { record: Record::clone(record), prev_kv });

@@ -1,16 +1,14 @@
 //! Revisions that do not fit in the memory for watch streams.
 
 use super::*;
-use crate::common::memory_budget::MemoryBudget;
+use crate::common::budget::{Budget, Use};
 
 const MIB: usize = 1 << 20;
 
 /// A stream that may use 4 MiB beyond the uncharged 4 MiB.
-fn limited() -> (Fixture, WatchMemory) {
-    let mut fixture = setup(WatchOptions::default());
-    let memory = WatchMemory { history: MemoryBudget::new(4 * MIB), messages: MemoryBudget::new(4 * MIB) };
-    fixture.stream.limit_memory(memory.clone());
-    (fixture, memory)
+fn limited() -> (Fixture, Budget) {
+    let budget = Budget::new(None).with_cap(Use::WatchHistory, 4 * MIB).with_cap(Use::Reading, 4 * MIB);
+    (setup(WatchOptions { budget: budget.clone(), ..WatchOptions::default() }), budget)
 }
 
 /// A transaction that puts `count` values of 1 MiB.
@@ -68,7 +66,7 @@ async fn only_the_watcher_that_needs_all_previous_values_at_once_is_canceled() {
         "2: 10 events, 0 previous",
     ];
     assert_eq!(summary(&mut fixture.stream).await, expected);
-    assert_eq!(memory.messages.used_bytes(), 0);
+    assert_eq!(memory.used(Use::Reading), 0);
     fixture.txn("k=1");
     assert_eq!(summary(&mut fixture.stream).await, ["1: 1 events, 0 previous", "2: 1 events, 0 previous"]);
 }
@@ -82,7 +80,7 @@ async fn a_revision_that_cannot_be_read_from_history_cancels_only_its_watchers()
     let mut lines = summary(&mut fixture.stream).await;
     lines.sort();
     assert_eq!(lines, ["0: too large before 3", "1: 1 events, 0 previous"]);
-    assert_eq!(memory.history.used_bytes(), 0);
+    assert_eq!(memory.used(Use::WatchHistory), 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -102,8 +100,7 @@ async fn a_stream_waits_for_memory_that_others_hold_but_not_forever() {
     for (is_history, is_freed) in [(true, true), (true, false), (false, true), (false, false)] {
         let (mut fixture, memory) = limited();
         fixture.txn(&puts(6));
-        let others = if is_history { memory.history.charge() } else { memory.messages.charge() };
-        others.add(4 * MIB).unwrap();
+        let others = memory.charge(if is_history { Use::WatchHistory } else { Use::Reading }, 4 * MIB);
         watch(&mut fixture, WatchCreate { prev_kv: !is_history, ..create("k..", 0) }).await;
         fixture.txn(&if is_history { puts(6) } else { deletes(6) });
         assert!(timeout(Duration::from_secs(10), fixture.stream.next()).await.is_err());
@@ -125,4 +122,35 @@ async fn events_from_history_come_with_the_revision_of_the_store() {
     let message = try_next(&mut fixture.stream).await.unwrap();
     assert!(matches!(message, WatchMessage::Events { revision, .. } if revision.get() == 2));
     assert_eq!(fixture.stream.details().store_revision, Some(Revision::new(4)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn watchers_are_refused_once_they_fill_the_memory() {
+    let budget = Budget::new(Some(4 << 20));
+    let mut fixture = setup(WatchOptions { budget: budget.clone(), ..WatchOptions::default() });
+    let mut created = 0;
+    loop {
+        fixture.control.create(create("k", 0));
+        match try_next(&mut fixture.stream).await {
+            Some(WatchMessage::Created { .. }) => created += 1,
+            Some(WatchMessage::Refused { .. }) => break,
+            other => panic!("{other:?}"),
+        }
+    }
+    assert!((1000..1400).contains(&created), "{created}");
+    drop(fixture);
+    assert_eq!(budget.charged_bytes().0, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn events_that_do_not_fit_wait_in_history_until_there_is_memory() {
+    let budget = Budget::new(Some(64 << 20));
+    let mut fixture = setup(WatchOptions { budget: budget.clone(), ..WatchOptions::default() });
+    watch(&mut fixture, create("k..", 0)).await;
+    let job = budget.charge(Use::Jobs, budget.job_bytes_max());
+    fixture.txn(&puts(1));
+    assert!(timeout(Duration::from_secs(100), fixture.stream.next()).await.is_err());
+    drop(job);
+    assert!(matches!(fixture.stream.next().await, Some(WatchMessage::Events { events, .. }) if events.len() == 1));
+    assert_eq!((budget.used(Use::WatchEvents), budget.used(Use::WatchBacklog)), (0, 0));
 }
