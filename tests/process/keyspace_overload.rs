@@ -102,8 +102,8 @@ async fn stalled_uploads_to_the_json_gateway() {
     let Some(fleet) = Fleet::start("--max-inflight-bytes=1000000").await else { return };
     let head = "POST /v3/kv/put HTTP/1.1\r\nHost: x\r\nQuorate-Keyspace: busy\r\nContent-Length: 900000\r\n\r\n";
     let mut upload = TcpStream::connect(fleet.address(FORWARDER, "default")).await.unwrap();
-    upload.write_all(format!(r#"{head}{{"value":"{}"#, "A".repeat(20_000)).as_bytes()).await.unwrap();
-    eventually("the upload", async || fleet.metric(FORWARDER, "quorate_requests_bytes").await == 900_000).await;
+    upload.write_all(format!(r#"{head}{{"value":"{}"#, "A".repeat(800_000)).as_bytes()).await.unwrap();
+    eventually("the upload", async || fleet.metric(FORWARDER, "quorate_requests_bytes").await == 800_010).await;
     let rejection = fleet.put_and_get(FORWARDER, "busy", VALUE_BYTES).await.unwrap_err();
     assert_eq!(limit_of(&rejection), Some("max-inflight-bytes"));
     fleet.assert_others_serve("busy").await;

@@ -484,6 +484,7 @@ fn server_config(node: Config, request_bytes_max: usize) -> Result<ServerConfig,
     // The defaults depend on the host, but a seed must behave identically on every host.
     config.limits.inflight_bytes_max = 256 << 20;
     config.limits.answer_bytes_max = 256 << 20;
+    config.node.options.memory_bytes = None;
     let listen = Endpoint::Tcp { host: node.name.clone(), port: CLIENT_PORT, tls: false };
     Ok(ServerConfig { listen_client: vec![listen], node: Config { request_bytes_max, ..node }, ..config })
 }

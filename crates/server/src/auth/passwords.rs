@@ -4,13 +4,14 @@
 //! New passwords use argon2id with OWASP's recommended parameters (19 MiB, two passes). Imported hashes may be bcrypt.
 //! Unknown users are verified against a dummy hash, so that timing does not reveal whether a user exists.
 
-use crate::request::limits::{Limit, Limiter};
+use crate::request::limits::Limit;
 use crate::request::status::status;
 use argon2::password_hash::{PasswordHasher, PasswordVerifier, SaltString};
 use argon2::{Argon2, PasswordHash as Argon2Hash};
 use base64::Engine;
 use quorate_core::auth::PasswordHash;
 use quorate_node::Error;
+use quorate_node::budget::{Budget, Use};
 use quorate_node::env::Env;
 use quorate_node::stages::{self, Stage};
 use rand::RngCore;
@@ -21,6 +22,8 @@ use tonic::Status;
 
 /// More threads would starve other work of CPU, and each needs 19 MiB of memory.
 const THREADS_MAX: usize = 4;
+/// The member's memory for each of those threads.
+const MEMORY_PER_THREAD: usize = 256 << 20;
 
 /// Maximum cost of an imported bcrypt hash. A higher cost would occupy a thread for minutes.
 const BCRYPT_COST_MAX: u32 = 16;
@@ -37,26 +40,27 @@ pub struct Passwords {
     /// A job waits here first, so that one keyspace's backlog does not delay the logins of another.
     keyspace_threads: Semaphore,
     thread_count: usize,
-    queue: Arc<Limiter>,
+    budget: Budget,
 }
 
 impl Passwords {
     /// `queue_max` limits the running and waiting jobs combined.
-    pub fn new(queue_max: usize, env: Arc<dyn Env>) -> Self {
+    pub fn new(budget: Budget, queue_max: usize, env: Arc<dyn Env>) -> Self {
         let thread_count = std::thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX);
+        let thread_count = thread_count.min(budget.memory_bytes() / MEMORY_PER_THREAD).max(1);
         let threads = Arc::new(Semaphore::new(thread_count));
         let keyspace_threads = Semaphore::new(thread_count);
-        Self { env, threads, keyspace_threads, thread_count, queue: Arc::new(Limiter::new(queue_max)) }
+        Self { env, threads, keyspace_threads, thread_count, budget: budget.with_cap(Use::PasswordChecks, queue_max) }
     }
 
     /// The same threads, with one keyspace's share of the queue.
-    pub fn share(&self) -> Self {
+    pub fn share(&self, keyspace: &str) -> Self {
         Self {
             env: Arc::clone(&self.env),
             threads: Arc::clone(&self.threads),
             keyspace_threads: Semaphore::new(self.thread_count),
             thread_count: self.thread_count,
-            queue: self.queue.share(),
+            budget: self.budget.keyspace(keyspace),
         }
     }
 
@@ -81,11 +85,11 @@ impl Passwords {
 
     /// The number of running and waiting jobs.
     pub fn queued(&self) -> usize {
-        self.queue.used()
+        self.budget.used(Use::PasswordChecks)
     }
 
     async fn work<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, Status> {
-        let Some(_reservation) = Limiter::try_reserve(&*self.queue, 1) else {
+        let Ok(_queued) = self.budget.try_charge(Use::PasswordChecks, 1) else {
             return Err(Limit::LoginQueue.rejection());
         };
         let start = Instant::now();
@@ -152,7 +156,7 @@ mod tests {
     use quorate_node::env::OsEnv;
 
     fn passwords(queue_max: usize) -> Passwords {
-        Passwords::new(queue_max, Arc::new(OsEnv::new()))
+        Passwords::new(Budget::new(None), queue_max, Arc::new(OsEnv::new()))
     }
 
     #[tokio::test]
@@ -213,8 +217,8 @@ mod tests {
     #[tokio::test]
     async fn a_login_does_not_wait_for_the_backlog_of_another_keyspace() {
         let all = passwords(40);
-        let busy = all.share();
-        let quiet = all.share();
+        let busy = all.share("busy");
+        let quiet = all.share("quiet");
         let running = all.threads.acquire_many(all.thread_count as u32).await.unwrap();
         let mut backlog: Vec<_> = (0..40).map(|_| busy.work(|| ()).boxed()).collect();
         backlog.retain_mut(|job| job.now_or_never().is_none());

@@ -459,6 +459,8 @@ struct MemoryShare {
 const MEMORY_SHARE: MemoryShare = MemoryShare { divisor: 8, max: 256 << 20 };
 /// The budget for a single response, which is in memory twice while it is encoded. The cap is the maximum message size.
 const RESPONSE_SHARE: MemoryShare = MemoryShare { divisor: 8, max: (1 << 31) - 1 };
+/// One token for each 8 KiB.
+const TOKENS_SHARE: MemoryShare = MemoryShare { divisor: 8 << 10, max: usize::MAX };
 const PROPOSALS_SHARE: MemoryShare = MemoryShare { divisor: 16, max: 64 << 20 };
 
 impl MemoryShare {
@@ -577,7 +579,7 @@ fn read_node(settings: &Settings) -> Result<Config, StartError> {
         scrub_interval: settings.duration("scrub-interval")?,
         version_check_interval: settings.duration("downgrade-check-time")?,
         auth_token_ttl: Duration::from_secs(at_least_one(settings, "auth-token-ttl")? as u64),
-        auth_tokens_max: at_least_one(settings, "max-auth-tokens")?,
+        auth_tokens_max: at_least_one(settings, "max-auth-tokens")?.min(TOKENS_SHARE.bytes(settings)?),
         unsafe_no_fsync: settings.boolean("unsafe-no-fsync")?,
         name,
         ..Config::default()

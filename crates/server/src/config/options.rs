@@ -50,6 +50,7 @@ impl ServerConfig {
         node.force_new_cluster_without_keys = settings.boolean("force-new-cluster-without-keys")?;
         let keyspace_listeners = keyspaces::listeners(settings)?;
         let mut config = Self::read_base(settings, &keyspace_listeners)?;
+        node.memory_bytes = super::memory_bytes(settings)?;
         config.node.options = node;
         // The system's CAs would admit any host with a public certificate.
         let peers_authenticated = config.peer_tls.trusted_ca.is_some();

@@ -6,16 +6,16 @@
 //! A unary call waits only once its whole message has been read. Otherwise, a few large ones would fill their
 //! connection's HTTP/2 window, and block its renewals.
 
-use super::response_memory::reserve_response;
 use super::txn_scan::is_read_only;
-use super::{Budget, SharedState, Source};
+use super::{KeyspaceBudget, SharedState, Source};
 use crate::request::class::Class;
 use crate::request::connection::Remote;
-use crate::request::limits::{Limit, Limiter, Place, Refusal, Reservation, Slot, Slots, rate_limit_rejection};
+use crate::request::limits::{Account, Limit, Load, Payer, Place, Refusal, rate_limit_rejection, take_call};
 use crate::request::method::Method;
 use crate::request::status::status;
 use crate::transport::TooManyStreams;
 use http::{Extensions, Request};
+use quorate_node::budget::{Budget, Charge};
 use quorate_node::stages::{self, Stage};
 use quorate_node::{DEFAULT_KEYSPACE, Error, Node};
 use std::sync::Arc;
@@ -37,14 +37,23 @@ pub fn class_of(method: Method, message: &[u8]) -> Class {
 /// Counts a call that has arrived with these extensions.
 ///
 /// # Errors
-/// See [`Slots::take`].
-pub fn take_slot(slots: &Slots, class: Class, extensions: &Extensions) -> Result<Slot, Status> {
-    if extensions.get::<TooManyStreams>().is_some() { slots.take_from_allowance(class) } else { slots.take(class) }
+/// See [`take_call`].
+pub fn take_slot(budget: &Budget, method: Method, extensions: &Extensions) -> Result<Charge, Status> {
+    let load = if extensions.get::<TooManyStreams>().is_some() {
+        Load::Excessive
+    } else if extensions.get::<Arc<Account>>().is_some_and(|account| account.is_heavy()) {
+        Load::Heavy
+    } else {
+        Load::Light
+    };
+    // A delete waits like any other write, but it may be what relieves the member.
+    let class = if method == Method::DeleteRange { Class::Administration } else { method.class() };
+    take_call(budget, class, load)
 }
 
 /// Rejects a write that [`Admission::wait_for_place`] would reject. An overload leaves little CPU for rejections, so
 /// this comes before all other work.
-pub fn check_not_overloaded(budget: &Budget, method: Method, request: &Request<Source>) -> Result<(), Status> {
+pub fn check_not_overloaded(budget: &KeyspaceBudget, method: Method, request: &Request<Source>) -> Result<(), Status> {
     // The class of a transaction depends on its message.
     let Some(message) = request.body().peek().or((method != Method::Txn).then_some(&[])) else { return Ok(()) };
     let remote = Remote::of(request.extensions().get());
@@ -70,7 +79,8 @@ pub fn blame_lost_leader(shared: &SharedState, keyspace: &str, failure: Status) 
 pub struct Admission<'a> {
     /// The keyspace, or the default one if the call is forwarded.
     pub node: &'a Node,
-    pub budget: &'a Budget,
+    pub budget: &'a KeyspaceBudget,
+    pub payer: &'a Payer,
     /// Connections take turns.
     pub remote: Remote,
 }
@@ -127,25 +137,30 @@ impl<'a> Admission<'a> {
 
     /// Waits until the response memory is not full, for a call that cannot be rejected once it has its response.
     pub async fn wait_for_response_room(self) -> Result<(), Status> {
-        if self.budget.response_bytes.is_full() {
-            let (turn, _reservation) = Box::pin(self.wait_for_response_memory(1, Instant::now())).await?;
-            turn.finish(true);
+        if self.payer.is_out_of_response_memory() {
+            Box::pin(self.wait_for_response_turn(Instant::now())).await?.finish(true);
         }
         Ok(())
     }
 
     /// Reserves memory for a response, within the timeout of a call that has waited since `began`. The next call waits
     /// until the returned place is dropped.
-    pub async fn wait_for_response_memory(
-        self,
-        bytes: usize,
-        began: Instant,
-    ) -> Result<(Place<'a>, Reservation<Arc<Limiter>>), Status> {
+    pub async fn wait_for_response_memory(self, bytes: usize, began: Instant) -> Result<(Place<'a>, Charge), Status> {
+        self.wait_in_turn(began, || self.payer.reserve_response(bytes)).await
+    }
+
+    /// As [`Self::wait_for_response_memory`], for a response of unknown size.
+    pub async fn wait_for_response_turn(self, began: Instant) -> Result<Place<'a>, Status> {
+        let has_room = || (!self.payer.is_out_of_response_memory()).then_some(());
+        Ok(self.wait_in_turn(began, has_room).await?.0)
+    }
+
+    async fn wait_in_turn<T>(self, began: Instant, attempt: impl Fn() -> Option<T>) -> Result<(Place<'a>, T), Status> {
         while let Some(left) = self.timeout().checked_sub(began.elapsed()) {
             let Ok(turn) = self.budget.large_responses.enter(self.remote, left).await else { break };
             let end = Instant::now() + MEMORY_TURN;
             while Instant::now() < end {
-                if let Some(reservation) = reserve_response(self.budget, bytes) {
+                if let Some(reservation) = attempt() {
                     return Ok((turn, reservation));
                 }
                 sleep(MEMORY_POLL).await;

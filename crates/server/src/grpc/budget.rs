@@ -1,32 +1,30 @@
-//! Gives each keyspace a [share](Limiter::share) of the server's limits, so that its clients cannot use them up.
+//! Gives each keyspace its share of the member's budget, and the queues in which its calls wait for room.
 
+use super::anonymous::Seats;
 use crate::auth::Passwords;
 use crate::config::Limits;
-use crate::request::limits::{Limiter, Queue, Slots};
+use crate::request::limits::{Queue, connections_max, with_call_caps};
 use crate::telemetry::activity::{self, Activity};
 use crate::telemetry::metrics::Traffic;
 use parking_lot::RwLock;
+use quorate_node::budget::{Budget, Use};
 use quorate_node::{DEFAULT_KEYSPACE, KeyspaceError, Node};
 use quorate_proto::quorate_v1::TopResponse;
 use std::collections::BTreeMap;
+use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Instant;
 
 /// The limits that a client's calls count against.
-pub struct Budget {
-    /// Connections that a listener or a TLS server name has bound to a keyspace.
-    pub connections: Arc<Limiter>,
-    /// Requests and streams in flight.
-    pub requests: Slots,
-    /// Bytes of requests being read or executed.
-    pub inflight: Arc<Limiter>,
-    /// Bytes of large responses waiting to be sent.
-    pub response_bytes: Arc<Limiter>,
+pub struct KeyspaceBudget {
+    share: Budget,
+    /// The calls of clients that have not logged in.
+    pub anonymous: Seats,
     /// Writes that are executing, or waiting for that.
     pub writes: Queue,
     /// Calls that wait for the keyspace's rate limit.
     pub over_rate: Queue,
-    /// Calls that wait for `response_bytes`.
+    /// Calls that wait for memory for their responses.
     pub large_responses: Queue,
     /// Hashes and verifies passwords.
     pub passwords: Passwords,
@@ -36,17 +34,23 @@ pub struct Budget {
     pub activity: Activity,
 }
 
-impl Budget {
-    fn share(&self) -> Arc<Self> {
+impl Deref for KeyspaceBudget {
+    type Target = Budget;
+
+    fn deref(&self) -> &Budget {
+        &self.share
+    }
+}
+
+impl KeyspaceBudget {
+    fn share(&self, keyspace: &str) -> Arc<Self> {
         Arc::new(Self {
-            connections: self.connections.share(),
-            requests: self.requests.share(),
-            inflight: self.inflight.share(),
-            response_bytes: self.response_bytes.share(),
+            share: self.share.keyspace(keyspace),
+            anonymous: Seats::default(),
             writes: self.writes.neighbour(),
             over_rate: self.over_rate.neighbour(),
             large_responses: self.large_responses.neighbour(),
-            passwords: self.passwords.share(),
+            passwords: self.passwords.share(keyspace),
             traffic: Traffic::default(),
             activity: Activity::default(),
         })
@@ -57,18 +61,21 @@ impl Budget {
 pub struct Budgets {
     node: Node,
     /// Includes the usage of all shares.
-    pub total: Arc<Budget>,
-    default: Arc<Budget>,
-    named: RwLock<BTreeMap<String, Arc<Budget>>>,
+    pub total: Arc<KeyspaceBudget>,
+    default: Arc<KeyspaceBudget>,
+    named: RwLock<BTreeMap<String, Arc<KeyspaceBudget>>>,
 }
 
 impl Budgets {
     pub fn new(node: Node, limits: &Limits, passwords: Passwords) -> Self {
-        let total = Arc::new(Budget {
-            connections: Arc::new(Limiter::new(limits.connections_max)),
-            requests: Slots::new(limits.requests_max),
-            inflight: Arc::new(Limiter::new(limits.inflight_bytes_max)),
-            response_bytes: Arc::new(Limiter::new(limits.answer_bytes_max)),
+        let connections_max = connections_max(limits.connections_max, node.config().options.memory_bytes);
+        let share = with_call_caps(node.budget().clone(), limits.requests_max, limits.inflight_bytes_max)
+            .with_cap(Use::BoundConnections, connections_max)
+            .with_cap(Use::Responses, limits.answer_bytes_max)
+            .with_cap(Use::SmallResponses, limits.answer_bytes_max);
+        let total = Arc::new(KeyspaceBudget {
+            share,
+            anonymous: Seats::default(),
             writes: Queue::for_writes(),
             over_rate: Queue::single_file(),
             large_responses: Queue::single_file(),
@@ -76,12 +83,12 @@ impl Budgets {
             traffic: Traffic::default(),
             activity: Activity::default(),
         });
-        Self { node, default: total.share(), total, named: RwLock::default() }
+        Self { node, default: total.share(DEFAULT_KEYSPACE), total, named: RwLock::default() }
     }
 
     /// The budget of a keyspace. The default keyspace has the whole server while it is the only one. Unknown names
     /// count against it too, so that a client cannot get more by inventing them.
-    pub fn of(&self, keyspace: &str) -> Arc<Budget> {
+    pub fn of(&self, keyspace: &str) -> Arc<KeyspaceBudget> {
         if keyspace != DEFAULT_KEYSPACE
             && let Some(budget) = self.of_named(keyspace)
         {
@@ -90,7 +97,7 @@ impl Budgets {
         Arc::clone(if self.node.has_named_keyspaces() { &self.default } else { &self.total })
     }
 
-    fn of_named(&self, keyspace: &str) -> Option<Arc<Budget>> {
+    fn of_named(&self, keyspace: &str) -> Option<Arc<KeyspaceBudget>> {
         if let Some(budget) = self.named.read().get(keyspace) {
             return Some(Arc::clone(budget));
         }
@@ -103,7 +110,7 @@ impl Budgets {
         if named.len().is_power_of_two() {
             named.retain(|name, _| exists(name));
         }
-        Some(Arc::clone(named.entry(keyspace.to_owned()).or_insert_with(|| self.total.share())))
+        Some(Arc::clone(named.entry(keyspace.to_owned()).or_insert_with(|| self.total.share(keyspace))))
     }
 
     /// This member's recent load in a named keyspace, or in all keyspaces if `keyspace` is the default.
@@ -125,11 +132,5 @@ impl Budgets {
         }
         activity::combine(&mut response);
         response
-    }
-
-    /// Whether a response may be rejected although it is no larger than those that wait to be sent. That begins at half
-    /// of the limit, or at a quarter if a keyspace can have only half.
-    pub fn is_response_memory_low(&self) -> bool {
-        self.total.response_bytes.has_used_one_in(if self.node.has_named_keyspaces() { 4 } else { 2 })
     }
 }

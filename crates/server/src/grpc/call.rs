@@ -2,11 +2,10 @@
 
 use super::context::RequestContext;
 use super::routing::Selected;
-use super::{Budget, Encoding, MessageReader, OVERHEAD_BYTES, SharedState, Source, timeout};
+use super::{Encoding, KeyspaceBudget, MessageReader, OVERHEAD_BYTES, SharedState, Source, timeout};
 use crate::auth::Credentials;
 use crate::request::connection::{Connection, Remote};
 use crate::request::headers::REQUIRES_LEADER_HEADER;
-use crate::request::limits::Limiter;
 use crate::request::method::Method;
 use crate::request::readiness::NotReady;
 use crate::request::status::status;
@@ -16,6 +15,7 @@ use crate::telemetry::traces::CallSpan;
 use crate::transport::InlineExecutor;
 use bytes::Bytes;
 use http::Request;
+use quorate_node::budget::Use;
 use std::sync::Arc;
 use tokio::time::Instant;
 use tonic::Status;
@@ -42,7 +42,7 @@ impl Call {
         shared: &Arc<SharedState>,
         method: Method,
         selected: Option<Selected>,
-        budget: Arc<Budget>,
+        budget: Arc<KeyspaceBudget>,
         request: Request<Source>,
     ) -> Box<Self> {
         let (mut head, body) = request.into_parts();
@@ -54,6 +54,7 @@ impl Call {
         let credentials = password.unwrap_or_else(|| Credentials::of(&head.headers, connection.as_deref()));
         let mut ctx = RequestContext::new(Arc::clone(shared), credentials, selected, budget);
         ctx.remote = Remote::of(connection.as_ref());
+        ctx.payer.account = head.extensions.remove();
         ctx.deadline = timeout(&head.headers).and_then(|timeout| Instant::now().checked_add(timeout));
         if method.is_for_outages() || method.manages_keyspaces() {
             ctx.direct_caller = head.extensions.remove();
@@ -82,11 +83,12 @@ impl Call {
         Ok(())
     }
 
-    /// Takes the body. Large messages count against the in-flight limit while they are in use.
-    pub fn reader(&mut self) -> MessageReader<Arc<Limiter>> {
-        let inflight = Arc::clone(&self.ctx.budget.inflight);
+    /// Takes the body. Its messages are charged while they arrive and are in use.
+    pub fn reader(&mut self) -> MessageReader {
+        let received =
+            self.ctx.payer.received(if self.ctx.seat.is_some() { Use::AnonymousRequests } else { Use::Requests });
         let bytes_max = self.ctx.request_bytes_max + OVERHEAD_BYTES;
-        MessageReader::new(std::mem::take(&mut self.body), self.encoding.clone(), inflight, bytes_max)
+        MessageReader::new(std::mem::take(&mut self.body), self.encoding.clone(), received, bytes_max)
     }
 }
 

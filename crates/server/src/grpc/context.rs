@@ -3,10 +3,12 @@
 
 use crate::auth::{Credentials, DirectCaller, Password, certificate_user};
 use crate::grpc::admission::Admission;
+use crate::grpc::anonymous::{Seat, is_anonymous};
 use crate::grpc::rights::AuthVersion;
 use crate::grpc::routing::Selected;
-use crate::grpc::{Budget, Rule, SharedState};
+use crate::grpc::{KeyspaceBudget, Rule, SharedState};
 use crate::request::connection::Remote;
+use crate::request::limits::Payer;
 use crate::request::method::Method;
 use crate::request::status::{rejected, status};
 use http::HeaderValue;
@@ -36,7 +38,11 @@ pub struct RequestContext {
     /// The call's keyspace with full privileges. It hides [`SharedState::system`], which is always the default.
     pub system: Node,
     /// The limits of the call's keyspace.
-    pub budget: Arc<Budget>,
+    pub budget: Arc<KeyspaceBudget>,
+    /// Charges the call's messages.
+    pub payer: Payer,
+    /// Set if the call began without a login, although its keyspace has authentication on.
+    pub seat: Option<Arc<Seat>>,
     /// The client, which takes turns with the others in the queues of `budget`.
     pub remote: Remote,
     /// See [`Selected::client_urls`].
@@ -55,7 +61,7 @@ impl RequestContext {
         shared: Arc<SharedState>,
         credentials: Credentials,
         selected: Option<Selected>,
-        budget: Arc<Budget>,
+        budget: Arc<KeyspaceBudget>,
     ) -> Self {
         let (system, client_urls) =
             selected.map_or_else(|| (shared.system.clone(), None), |it| (it.system, it.client_urls));
@@ -66,6 +72,8 @@ impl RequestContext {
             outlives_token: false,
             node,
             system,
+            payer: Payer::internal(&budget),
+            seat: None,
             budget,
             remote: Remote::of(None),
             client_urls,
@@ -255,7 +263,7 @@ impl RequestContext {
 
     /// The queues in which the call waits for room.
     pub fn admission(&self) -> Admission<'_> {
-        Admission { node: &self.system, budget: &self.budget, remote: self.remote }
+        Admission { node: &self.system, budget: &self.budget, payer: &self.payer, remote: self.remote }
     }
 
     /// The authenticated user's name, if any.
@@ -270,6 +278,11 @@ impl RequestContext {
     /// the other keyspaces or where backups are stored.
     pub fn is_tenant(&self) -> bool {
         self.client_urls.is_some()
+    }
+
+    /// See [`is_anonymous`].
+    pub fn is_anonymous(&self) -> bool {
+        is_anonymous(&self.tokens, &self.system, &self.credentials)
     }
 
     /// Whether the call has a password instead of relying on a login.

@@ -1,7 +1,7 @@
 //! gRPC message framing: a one-byte compression flag, a four-byte length, then the message. Requests may be compressed
 //! with gzip. Responses are never compressed.
 
-use crate::request::limits::{Limit, Limiter, Reservation};
+use crate::request::limits::{Limit, Received};
 use crate::transport::{InlineExecutor, READ_TIMEOUT, RequestBody};
 use bytes::{BufMut, Bytes, BytesMut};
 use flate2::read::GzDecoder;
@@ -13,7 +13,6 @@ use http_body_util::BodyExt;
 use hyper::rt::Executor as _;
 use prost::Message;
 use std::io::Read;
-use std::ops::Deref;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -25,9 +24,6 @@ pub const PREFIX_BYTES: usize = 5;
 /// Time and size limits for draining a request after its response is ready.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 const DRAIN_BYTES_MAX: usize = 64 << 10;
-
-/// A message of up to this size, after decompression, is never rejected for the in-flight limit. It may be a renewal.
-const SMALL_BYTES_MAX: usize = 16 << 10;
 
 /// The client's encoding for compressed messages.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -140,12 +136,10 @@ impl Source {
 ///
 /// A message is never a slice of the connection's receive buffer, so retaining a key or value pins at most its own
 /// request in memory.
-pub struct MessageReader<G: Deref<Target = Limiter>> {
+pub struct MessageReader {
     body: Source,
-    inflight: G,
-    /// The reservation for the current message, if it spans frames. Smaller messages are capped by the request limit,
-    /// and tracking them would add noticeably to their cost.
-    reservation: Option<Reservation<G>>,
+    /// The charge for the current message.
+    received: Received,
     /// The deadline for the rest of a partially received message.
     deadline: Option<Instant>,
     message_bytes_max: usize,
@@ -162,18 +156,10 @@ struct Buffer {
     partial: BytesMut,
 }
 
-impl<G: Deref<Target = Limiter> + Clone> MessageReader<G> {
-    /// Reads `body`. A large message counts against `inflight` until the next one is requested.
-    pub fn new(body: Source, encoding: Encoding, inflight: G, message_bytes_max: usize) -> Self {
-        Self {
-            body,
-            inflight,
-            reservation: None,
-            deadline: None,
-            message_bytes_max,
-            encoding,
-            buffer: Buffer::default(),
-        }
+impl MessageReader {
+    /// Reads `body`. A message stays charged until the next one is requested.
+    pub fn new(body: Source, encoding: Encoding, received: Received, message_bytes_max: usize) -> Self {
+        Self { body, received, deadline: None, message_bytes_max, encoding, buffer: Buffer::default() }
     }
 
     /// The next message, or `None` at the end. Cancel-safe: received bytes are kept for the next call.
@@ -191,7 +177,8 @@ impl<G: Deref<Target = Limiter> + Clone> MessageReader<G> {
             }
             let data = match self.deadline {
                 Some(deadline) => {
-                    tokio::time::timeout_at(deadline, self.body.data()).await.map_err(|_| read_timeout_error())?
+                    let rest = self.received.wait_for_rest(self.body.data());
+                    tokio::time::timeout_at(deadline, rest).await.map_err(|_| read_timeout_error())??
                 }
                 None => self.body.data().await,
             };
@@ -222,15 +209,17 @@ impl<G: Deref<Target = Limiter> + Clone> MessageReader<G> {
     /// Returns a message that is already buffered, without waiting, so that callers can batch.
     pub fn take_message(&mut self) -> Result<Option<Bytes>, Status> {
         if self.deadline.is_none() {
-            // Release the previous message's reservation.
-            self.reservation = None;
+            // Release the previous message's charge.
+            self.received.shrink_to(0);
         }
         let Some(Prefix { compressed, length }) = self.buffer.prefix(self.message_bytes_max)? else { return Ok(None) };
         if compressed {
             self.encoding.check()?;
         }
-        if self.deadline.is_none() && !self.buffer.has(length) {
-            self.reserve(length)?;
+        let is_complete = self.buffer.has(length);
+        // The producer of a whole message within the server has charged it.
+        if !is_complete || self.deadline.is_some() || !matches!(self.body, Source::Local(_)) {
+            self.received.grow_to((self.buffer.bytes().len() - PREFIX_BYTES).min(length), is_complete)?;
         }
         let message = self.buffer.split(length);
         self.deadline = match message {
@@ -241,16 +230,6 @@ impl<G: Deref<Target = Limiter> + Clone> MessageReader<G> {
             Some(message) if compressed => self.decompress(&message).map(Some),
             message => Ok(message),
         }
-    }
-
-    fn reserve(&mut self, length: usize) -> Result<(), Status> {
-        let inflight = self.inflight.clone();
-        self.reservation = Some(if length <= SMALL_BYTES_MAX {
-            Limiter::force_reserve(inflight, length)
-        } else {
-            Limiter::try_reserve(inflight, length).ok_or_else(|| Limit::InflightBytes.rejection())?
-        });
-        Ok(())
     }
 
     /// Decompresses a message. To stop decompression bombs, the size in the gzip trailer is checked against the limits
@@ -265,9 +244,7 @@ impl<G: Deref<Target = Limiter> + Clone> MessageReader<G> {
             let text = format!("grpc: received message after decompression larger than max ({length} vs. {max})");
             return Err(Limit::RequestBytes.annotate(Status::new(Code::ResourceExhausted, text)));
         }
-        if length > SMALL_BYTES_MAX {
-            self.reserve(length)?;
-        }
+        self.received.grow_to(length, true)?;
         let mut message = Vec::with_capacity(length);
         let mut decompressed = GzDecoder::new(compressed).take(length as u64 + 1);
         decompressed.read_to_end(&mut message).map_err(|error| malformed(&error.to_string()))?;
@@ -331,8 +308,10 @@ impl Buffer {
     fn split(&mut self, length: usize) -> Option<Bytes> {
         let end = PREFIX_BYTES + length;
         if !self.has(length) {
-            // The length is known and within the limit, so allocate once.
-            self.partial.reserve(end - self.partial.len());
+            // An announced length costs its sender nothing, so it is allocated only once a part has arrived.
+            if self.bytes().len() >= end / 4 {
+                self.partial.reserve(end - self.partial.len());
+            }
             self.partial.extend_from_slice(&std::mem::take(&mut self.frame));
             None
         } else if self.partial.is_empty() {
@@ -393,7 +372,12 @@ pub fn split_messages(mut frames: &[u8]) -> impl Iterator<Item = &[u8]> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::sync::Arc;
+    use crate::request::limits::Payer;
+    use quorate_node::budget::{Budget, Use};
+
+    fn received(budget: &Budget) -> Received {
+        Payer::internal(budget).received(Use::Requests)
+    }
 
     fn messages(frames: &[&[u8]], max: usize) -> Result<Vec<Vec<u8>>, String> {
         let mut buffer = Buffer::default();
@@ -432,20 +416,20 @@ mod tests {
         frame.put_u32(compressed.len() as u32);
         frame.extend_from_slice(compressed);
         let source = Source::local(futures::stream::iter([Ok(frame.freeze())]));
-        let mut reader = MessageReader::new(source, encoding, Arc::new(Limiter::new(1 << 20)), max);
+        let mut reader = MessageReader::new(source, encoding, received(&Budget::new(None)), max);
         let message = reader.next().await.map_err(|status| status.message().to_owned())?;
         Ok(message.expect("a message"))
     }
 
     #[tokio::test(start_paused = true)]
     async fn partial_message_times_out() {
-        let partial = futures::stream::iter([Ok(Bytes::from_static(b"\0\0\0\0\x05abc"))]);
-        let inflight = Arc::new(Limiter::new(10));
+        let partial = futures::stream::iter([Ok([&prefix(100_000).unwrap()[..], &[0; 5000]].concat().into())]);
+        let budget = Budget::new(None);
         let source = Source::local(partial.chain(futures::stream::pending()));
-        let mut reader = MessageReader::new(source, Encoding::Gzip, Arc::clone(&inflight), 10);
+        let mut reader = MessageReader::new(source, Encoding::Gzip, received(&budget), 100_000);
         // Cancel the read, as a stream's `select!` would.
         assert!(tokio::time::timeout(READ_TIMEOUT / 2, reader.next()).await.is_err());
-        assert_eq!(inflight.used(), 5);
+        assert_eq!(budget.used(Use::Requests), 5000, "only what has arrived is charged");
         let start = Instant::now();
         assert_eq!(reader.next().await.unwrap_err().code(), Code::DeadlineExceeded);
         assert_eq!(start.elapsed(), READ_TIMEOUT / 2);
@@ -455,7 +439,8 @@ mod tests {
     async fn a_small_message_that_spans_frames_is_read_at_the_inflight_limit() {
         let frames = [&b"\0\0\0\0\x02a"[..], b"b"].map(|frame| Ok(Bytes::from_static(frame)));
         let source = Source::local(futures::stream::iter(frames));
-        let mut reader = MessageReader::new(source, Encoding::Gzip, Arc::new(Limiter::new(0)), 10);
+        let mut reader =
+            MessageReader::new(source, Encoding::Gzip, received(&Budget::new(None).with_cap(Use::Requests, 0)), 10);
         assert_eq!(reader.only().await.unwrap(), "ab");
     }
 

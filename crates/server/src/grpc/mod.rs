@@ -5,6 +5,7 @@
 //! reaches its handler in [`service`] directly, and a streaming call through [`stream`].
 
 mod admission;
+mod anonymous;
 mod budget;
 mod call;
 mod context;
@@ -18,7 +19,6 @@ mod message;
 pub mod relay;
 pub mod report;
 mod request_keys;
-mod response_memory;
 mod rights;
 mod routing;
 mod rule;
@@ -31,11 +31,11 @@ mod tracker;
 mod txn_scan;
 
 use crate::request::headers::STATUS_HEADER;
-use crate::request::limits::Slot;
 use crate::request::method::{Kind, Method, unknown_method};
 use crate::transport::Body;
 pub use admission::{blame_lost_leader, take_slot};
-pub use budget::Budget;
+pub use anonymous::{Seat, is_anonymous};
+pub use budget::KeyspaceBudget;
 use call::{Call, UnaryCall};
 use futures::{FutureExt, StreamExt};
 use http::{HeaderMap, HeaderValue, Request, Response};
@@ -43,9 +43,9 @@ pub use message::{
     Encoding, MessageReader, PREFIX_BYTES, Source, decode, encode, prefix, read_timeout_error, split_messages,
 };
 use quorate_node::DEFAULT_KEYSPACE;
-pub use response_memory::track_response;
+use quorate_node::budget::{Charge, Use};
+use routing::Routed;
 pub use routing::{DialedAuthority, KEYSPACE_HEADER, Probed, probe, selected_keyspace, until_served};
-use routing::{Routed, Selected};
 pub use rule::Rule;
 pub use session::LEADERLESS_TIMEOUTS_MAX;
 pub use state::SharedState;
@@ -57,6 +57,9 @@ pub use txn_scan::has_too_many_ops;
 
 /// How far a message may exceed `max-request-bytes` before the transport rejects it, as in etcd.
 pub const OVERHEAD_BYTES: usize = 512 << 10;
+
+/// The memory of an open stream, beyond that of any call.
+const STREAM_BYTES: usize = 4 << 10;
 
 const CONTENT_TYPE: HeaderValue = HeaderValue::from_static("application/grpc");
 
@@ -87,7 +90,7 @@ async fn serve_boxed(shared: Arc<SharedState>, mut request: BoxedRequest) -> Res
     let keyspace = origin.as_ref().map_or(DEFAULT_KEYSPACE, |origin| &origin.keyspace);
     let mut budget = shared.budgets.of(keyspace);
     let has_room = admission::check_not_overloaded(&budget, method, &request);
-    let slot = match has_room.and_then(|()| take_slot(&budget.requests, method.class(), request.extensions())) {
+    let slot = match has_room.and_then(|()| take_slot(&budget, method, request.extensions())) {
         Ok(slot) => slot,
         Err(failure) => return reject_at_limit(&shared, keyspace, *request, failure),
     };
@@ -109,7 +112,16 @@ async fn serve_boxed(shared: Arc<SharedState>, mut request: BoxedRequest) -> Res
         // Routing may have brought the catalog up to date.
         budget = shared.budgets.of(keyspace);
     }
-    hold_while_streaming(execute(&shared, method, selected, budget, request).await, slot)
+    let seeks_leader = request.headers().contains_key(relay::LEADER_HEADER);
+    let mut call = Call::parse(&shared, method, selected, budget, *request);
+    if !method.rule().needs_authentication() && call.ctx.is_anonymous() {
+        drop(slot);
+        let seat = Seat::take(&call.ctx.budget, call.ctx.remote);
+        call.ctx.seat = Some(Arc::clone(&seat));
+        // Boxed so that it does not enlarge the future of every call.
+        return Box::pin(seat.serve(execute(call, seeks_leader))).await;
+    }
+    hold_while_streaming(execute(call, seeks_leader).await, slot)
 }
 
 fn method_of(request: &Request<Source>) -> Result<Method, Status> {
@@ -126,31 +138,27 @@ fn reject_at_limit(shared: &SharedState, keyspace: &str, request: Request<Source
     reject(request, &failure)
 }
 
-fn hold_while_streaming(response: Response<Body>, slot: Slot) -> Response<Body> {
+fn hold_while_streaming(response: Response<Body>, slot: Charge) -> Response<Body> {
     response.map(|body| match body {
-        Body::Stream(items) => Body::Stream(Box::pin(items.inspect(move |_| {
-            let _held = &slot;
-        }))),
+        Body::Stream(items) => {
+            let charges = (slot.budget().charge(Use::Buffers, STREAM_BYTES), slot);
+            Body::Stream(Box::pin(items.inspect(move |_| {
+                let _held = &charges;
+            })))
+        }
         complete => complete,
     })
 }
 
-async fn execute(
-    shared: &Arc<SharedState>,
-    method: Method,
-    selected: Option<Selected>,
-    budget: Arc<Budget>,
-    request: BoxedRequest,
-) -> Response<Body> {
-    let node = selected.as_ref().map_or(&shared.system, |selected| &selected.system);
+async fn execute(call: Box<Call>, seeks_leader: bool) -> Response<Body> {
     // The client is looking for the leader, and has found it.
-    let announces_leader = request.headers().contains_key(relay::LEADER_HEADER) && node.leads();
+    let announces_leader = seeks_leader && call.ctx.system.leads();
     let service = ServiceBuilder::new()
         .layer_fn(layer::deadline)
         .layer_fn(layer::old_clients)
         .layer_fn(layer::authorization)
         .service(service_fn(dispatch));
-    match service.oneshot(Call::parse(shared, method, selected, budget, *request)).await {
+    match service.oneshot(call).await {
         Ok(body) => {
             let mut response = ok_response(body);
             if announces_leader {

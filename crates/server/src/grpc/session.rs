@@ -6,7 +6,6 @@ use super::rights::Rights;
 use super::timeout::deadline_exceeded;
 use super::tracker::CallTracker;
 use super::{MessageReader, Rule, SharedState};
-use crate::request::limits::Limiter;
 use crate::request::status::status;
 use bytes::Bytes;
 use quorate_node::Node;
@@ -19,7 +18,7 @@ pub struct Session {
     /// The client's request context.
     pub ctx: RequestContext,
     /// The messages that the client sends.
-    pub requests: MessageReader<Arc<Limiter>>,
+    pub requests: MessageReader,
     /// Conditions under which the server ends the stream.
     pub end: StreamEnd,
     /// Records the call's metrics.

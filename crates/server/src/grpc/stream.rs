@@ -6,7 +6,6 @@
 use super::call::Call;
 use super::decode;
 use super::message::encode;
-use super::response_memory::{RESPONSE_BYTES_UNTRACKED, track_response};
 use super::session::Session;
 use crate::request::limits::Limit;
 use crate::telemetry::audit::{AuditGuard, outcome};
@@ -14,6 +13,7 @@ use crate::transport::{Body, StreamItem};
 use bytes::BytesMut;
 use futures::stream;
 use prost::Message;
+use quorate_node::budget::{Charge, Use};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,6 +26,9 @@ const OVERLOAD_BACKOFF: Duration = Duration::from_secs(1);
 pub trait ResponseStream: Send + 'static {
     /// Whether clients resume the stream where it ended. Only such streams are ended at the response memory limit.
     const IS_RESUMABLE: bool = false;
+
+    /// The memory that building a message may take, which the stream reserves first.
+    const WORKING_BYTES: usize = 0;
 
     /// The call's session.
     fn session(&mut self) -> &mut Session;
@@ -63,8 +66,12 @@ pub fn body<S: ResponseStream>(responses: S) -> Body {
             let mut responses = responses?;
             let mut out = Outbox::default();
             // A waiting stream watches the deadline itself. This check covers streams that always have data ready.
-            let next = match responses.session().end.check_deadline() {
-                Ok(()) => responses.next(&mut out).await,
+            let mut ready = responses.session().end.check_deadline().map(|()| None);
+            if S::WORKING_BYTES > 0 && ready.is_ok() {
+                ready = Box::pin(reserve(responses.session(), S::WORKING_BYTES)).await.map(Some);
+            }
+            let next = match ready {
+                Ok(_working) => responses.next(&mut out).await,
                 Err(failure) => Err(failure),
             };
             let next = out.failure.take().map_or(next, Err);
@@ -75,23 +82,16 @@ pub fn body<S: ResponseStream>(responses: S) -> Body {
                 next => end.rights.check(ctx).and(next),
             };
             let end = match next {
-                // Waiting for capacity would let stalled streams block all others. The check ignores whether this
-                // message fits: a revision is never split, so one that is too large now would be too large on every
-                // retry.
-                Ok(true)
-                    if S::IS_RESUMABLE
-                        && out.bytes() > RESPONSE_BYTES_UNTRACKED
-                        && ctx.budget.response_bytes.is_full() =>
-                {
-                    drop(out);
-                    tokio::time::sleep(OVERLOAD_BACKOFF).await;
-                    Err(Limit::ResponseBytes.stream_error())
-                }
-                Ok(true) => {
-                    let bytes = track_response(&ctx.budget, out.bytes.freeze());
-                    tracker.sent(out.messages, bytes.len());
-                    return Some((StreamItem::Messages(bytes), Some(responses)));
-                }
+                Ok(true) => match ctx.payer.track_streamed(out.bytes.freeze(), S::IS_RESUMABLE) {
+                    Some(bytes) => {
+                        tracker.sent(out.messages, bytes.len());
+                        return Some((StreamItem::Messages(bytes), Some(responses)));
+                    }
+                    None => {
+                        tokio::time::sleep(OVERLOAD_BACKOFF).await;
+                        Err(Limit::ResponseBytes.stream_error())
+                    }
+                },
                 Ok(false) => Ok(()),
                 Err(failure) => Err(Limit::end_stream(failure)),
             };
@@ -102,6 +102,14 @@ pub fn body<S: ResponseStream>(responses: S) -> Body {
             Some((StreamItem::End(end), None))
         }));
     Body::Stream(stream)
+}
+
+async fn reserve(Session { ctx, end, .. }: &mut Session, bytes: usize) -> Result<Charge, Status> {
+    tokio::select! {
+        biased;
+        reserved = ctx.budget.reserve(Use::Jobs, bytes) => reserved.map_err(|_| Limit::Memory.rejection()),
+        failure = end.reached(ctx) => Err(failure),
+    }
 }
 
 /// Starts a server-streaming call.
@@ -115,6 +123,8 @@ where
     let requester = call.requester.clone();
     let mut session = Session::open(call)?;
     let mut message = session.requests.only().await;
+    // Anything further that the client sends would stay in memory, unread.
+    drop(session.requests.take_body());
     let received = message.as_ref().ok().cloned();
     let guard = shared.audit_log(method).map(|audit| audit.guard(&requester, method, received));
     let mut is_overloaded = false;

@@ -2,7 +2,7 @@
 
 use super::call::Call;
 use super::request_keys::RequestKeys;
-use crate::grpc::{Budget, SharedState};
+use crate::grpc::{KeyspaceBudget, SharedState};
 use crate::request::method::{Kind, Method};
 use crate::telemetry::activity::Usage;
 use crate::telemetry::audit::Requester;
@@ -20,7 +20,7 @@ use tonic::{Code, Status};
 pub struct CallTracker<S: Deref<Target = SharedState>> {
     shared: S,
     method: Method,
-    budget: Arc<Budget>,
+    budget: Arc<KeyspaceBudget>,
     keyspace: ClusterId,
     pub requester: Requester,
     /// Those of the latest request, or of a watch's latest event.

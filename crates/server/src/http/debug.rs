@@ -6,11 +6,13 @@
 use super::middleware::get_only;
 use crate::config::masked_arguments;
 use crate::grpc::SharedState;
+use crate::request::limits::open_calls;
 use axum::Router;
 use axum::extract::State;
 use axum::response::IntoResponse;
 use http::{StatusCode, Uri, header};
 use pprof::ProfilerGuardBuilder;
+use quorate_node::budget::Use;
 use serde_json::json;
 use std::fmt::Write;
 use std::sync::Arc;
@@ -66,8 +68,8 @@ async fn vars(State(shared): State<Arc<SharedState>>) -> impl IntoResponse {
             "lead": status.leader.map_or_else(|| "0".to_owned(), |leader| format!("{:x}", leader.get())),
         },
         "tasks": api.num_alive_tasks() + shared.system.runtime_metrics().num_alive_tasks(),
-        "requests": shared.budgets.total.requests.used(),
-        "inflight_bytes": shared.budgets.total.inflight.used(),
+        "requests": open_calls(&shared.budgets.total),
+        "inflight_bytes": shared.budgets.total.used(Use::Requests),
     });
     ([(header::CONTENT_TYPE, "application/json; charset=utf-8")], format!("{value:#}\n"))
 }
@@ -127,8 +129,8 @@ fn collapse(report: &pprof::Report) -> String {
 
 async fn heap(State(shared): State<Arc<SharedState>>) -> String {
     let mut text = quorate_os::memory_report();
-    let _ = writeln!(text, "requests in flight: {}", shared.budgets.total.requests.used());
-    let _ = writeln!(text, "request bytes in flight: {}", shared.budgets.total.inflight.used());
+    let _ = writeln!(text, "requests in flight: {}", open_calls(&shared.budgets.total));
+    let _ = writeln!(text, "request bytes in flight: {}", shared.budgets.total.used(Use::Requests));
     // The node's byte metrics: key index, write buffer, caches and queues.
     for line in shared.system.metrics_text().lines().filter(|line| !line.starts_with('#') && line.contains("bytes")) {
         let _ = writeln!(text, "{line}");

@@ -2,9 +2,9 @@
 
 use super::{StartupGate, debug, drain, gateway, response};
 use crate::auth::DirectCaller;
-use crate::grpc;
+use crate::grpc::{self, SharedState};
 use crate::request::connection::{Connection, Scope};
-use crate::request::limits::Limit;
+use crate::request::limits::{Account, Limit, Payer};
 use crate::request::readiness::{NotReady, Readiness};
 use crate::transport::listener::Serves;
 use crate::transport::{Body, ConnectionPermit, Handler, RequestBody, TooManyStreams};
@@ -14,6 +14,7 @@ use futures::StreamExt;
 use futures::future::{BoxFuture, ready};
 use http::{Request, Response, StatusCode, Version};
 use http_body_util::BodyExt;
+use quorate_node::budget::CALL_BYTES;
 use std::sync::Arc;
 use tower::ServiceExt;
 
@@ -23,6 +24,7 @@ pub struct Dispatcher {
     pub serves: Serves,
     pub peer: Arc<Connection>,
     pub permit: Arc<ConnectionPermit>,
+    pub account: Arc<Account>,
     /// `--keyspace-domain`, if the connection uses TLS.
     pub keyspace_domain: Option<Arc<str>>,
     /// Set if the connection was opened before the member was ready, and its listener depends on that.
@@ -37,6 +39,28 @@ impl Dispatcher {
     fn is_misdirected(&self, request: &Request<RequestBody>) -> bool {
         let named = self.keyspace_domain.as_ref().and_then(|domain| Scope::of_host(request.uri().host()?, domain));
         named.is_some_and(|named| named != self.peer.scope)
+    }
+
+    /// Serves a request that is not gRPC. The gateway charges its own to their keyspaces, and this charges all others.
+    fn serve_http<'a>(
+        &'a self,
+        shared: &'a SharedState,
+        router: &'a Router,
+        request: Request<RequestBody>,
+    ) -> BoxFuture<'a, Response<Body>> {
+        let is_gateway = gateway::owns(request.uri().path());
+        Box::pin(async move {
+            let payer = Payer::of(&shared.budgets.total, request.extensions());
+            if self.account.is_heavy() && (payer.budget.is_low() || !is_gateway && payer.is_out_of_response_memory()) {
+                shared.metrics.count_rejection(Limit::Memory);
+                return response::failure(StatusCode::TOO_MANY_REQUESTS, "too many requests (--memory-mib)");
+            }
+            let _call = self.account.hold(CALL_BYTES);
+            call_router(router, request).await.map(|body| match body {
+                Body::Full(bytes) if !is_gateway => Body::Full(payer.track(bytes)),
+                body => body,
+            })
+        })
     }
 }
 
@@ -54,7 +78,10 @@ impl Handler for Dispatcher {
             }
             return call_router(&self.gate.starting, request).await;
         };
+        self.account.open(&running.shared.budgets.total);
+        request.extensions_mut().insert(Arc::clone(&self.account));
         if self.is_misdirected(&request) {
+            let _call = self.account.hold(CALL_BYTES);
             drain(request.into_body().into_data_stream()).await;
             let text = "quorate: the request's host and the TLS server name select different keyspaces";
             return if is_grpc {
@@ -87,9 +114,10 @@ impl Handler for Dispatcher {
             (true, Serves::All | Serves::Grpc) => {
                 grpc::serve(Arc::clone(&running.shared), request.map(grpc::Source::Client)).await
             }
-            (false, Serves::All | Serves::Http) => call_router(&routers.client, request).await,
-            (false, Serves::Metrics) => call_router(&routers.monitoring, request).await,
+            (false, Serves::All | Serves::Http) => self.serve_http(&running.shared, &routers.client, request).await,
+            (false, Serves::Metrics) => self.serve_http(&running.shared, &routers.monitoring, request).await,
             (true, Serves::Http | Serves::Metrics) | (false, Serves::Grpc) => {
+                let _call = self.account.hold(CALL_BYTES);
                 drain(request.into_body().into_data_stream()).await;
                 let mut response = Response::new(Body::Empty);
                 *response.status_mut() = StatusCode::UNSUPPORTED_MEDIA_TYPE;

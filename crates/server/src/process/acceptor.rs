@@ -9,12 +9,13 @@ use crate::config::{Limits, ServerConfig};
 use crate::grpc::{self, SharedState};
 use crate::http::{Dispatcher, StartupGate};
 use crate::request::connection::{Connection, Remote, Scope};
-use crate::request::limits::Limiter;
+use crate::request::limits::{Account, connections_max};
 use crate::request::readiness::Readiness;
 use crate::telemetry::close::CloseReason;
 use crate::transport::listener::{ListenSocket, Listener, PROBE_CONNECTIONS_MAX, Serves, TlsMode, configure_socket};
-use crate::transport::{self, ConnectionPermit, SendProgress, Stream, Transport, finish_handshake, poll_on_wake};
+use crate::transport::{self, ConnectionPermit, Stream, Transport, finish_handshake, poll_on_wake};
 use quorate_endpoint::Backoff;
+use quorate_node::budget::Use;
 use quorate_node::env;
 use quorate_tls::{Accepted, Revocable};
 use std::io;
@@ -66,12 +67,13 @@ impl Acceptor {
         stop: CancellationToken,
     ) -> Self {
         let limits = &config.limits;
+        let connections_max = connections_max(limits.connections_max, config.node.options.memory_bytes);
         Self {
             gate,
             client_cert_auth: config.client_tls.client_cert_auth,
             keyspace_domain: keyspace_domain.map(Into::into),
             limits: limits.clone(),
-            connections: Arc::new(Semaphore::new(limits.connections_max.min(Semaphore::MAX_PERMITS))),
+            connections: Arc::new(Semaphore::new(connections_max.min(Semaphore::MAX_PERMITS))),
             probes: Arc::new(Semaphore::new(PROBE_CONNECTIONS_MAX)),
             tunnels: Arc::new(Semaphore::new(TUNNELS_MAX)),
             readiness: None,
@@ -258,10 +260,13 @@ impl Acceptor {
         let permit = Arc::new(ConnectionPermit::new(Arc::clone(&self.gate.metrics), permit));
         let remote = peer.remote;
         let closes = &self.gate.metrics.closes;
-        let progress = Arc::new(SendProgress::default());
+        let account = Arc::new(Account::default());
+        if let Some(shared) = self.gate.shared() {
+            account.open(&shared.budgets.total);
+        }
         let _keyspace_permit = match (&peer.scope, self.gate.shared()) {
             (Scope::Keyspace(name), Some(shared)) => {
-                let Some(permit) = Limiter::try_reserve(Arc::clone(&shared.budgets.of(name).connections), 1) else {
+                let Ok(permit) = shared.budgets.of(name).try_charge(Use::BoundConnections, 1) else {
                     let detail = format!("keyspace {name:?} has too many connections");
                     return closes.record(remote, CloseReason::KeyspaceShare, &detail);
                 };
@@ -284,7 +289,7 @@ impl Acceptor {
             remote,
             common_name: peer.common_name.clone(),
             closes,
-            progress: &progress,
+            account: &account,
         };
         let readiness = self.readiness.clone().filter(|readiness| !readiness.is_ready());
         let stream = match (&readiness, self.keyspace_of_port(&peer)) {
@@ -302,16 +307,14 @@ impl Acceptor {
             serves,
             peer: Arc::new(peer),
             permit: Arc::clone(&permit),
+            account: Arc::clone(&account),
             keyspace_domain,
-        };
-        let under_pressure = || {
-            serves == Serves::Metrics
-                || self.gate.shared().is_some_and(|shared| shared.budgets.is_response_memory_low())
         };
         tokio::select! {
             () = transport.serve(stream, dispatcher, self.graceful_shutdown(serves)) => {}
-            () = progress.stalled(under_pressure) => {
-                closes.record(remote, CloseReason::SlowReader, "a large response is not being read")
+            // A scraper that stalls holds one of few connections.
+            () = poll_on_wake(account.monitor(serves == Serves::Metrics)) => {
+                closes.record(remote, CloseReason::SlowReader, "its responses are not being read")
             }
             () = poll_on_wake(self.force_close.cancelled()) => {}
         }

@@ -236,7 +236,6 @@ impl Server {
         let audit = config.audit.as_ref().map(AuditLog::open).transpose()?;
         let traces = config.traces.as_ref().map(Traces::start).transpose()?;
         let tokens = Tokens::load(&config.auth_token)?;
-        let passwords = Passwords::new(config.login_queue_max, Arc::clone(&env));
         let metrics = Arc::new(Metrics::new(config.metrics_extensive, fsyncs, flushes));
         let security = Arc::new(security);
         let stopping = CancellationToken::new();
@@ -261,7 +260,7 @@ impl Server {
         let readiness = Readiness::new(options.enable_auth);
         let retention = config.retention();
         config.node.options.retention.get_or_insert(retention);
-        let mut starting = std::pin::pin!(Node::start_in(config.node.clone(), env));
+        let mut starting = std::pin::pin!(Node::start_in(config.node.clone(), Arc::clone(&env)));
         let node = tokio::select! {
             biased;
             node = &mut starting => node?,
@@ -276,6 +275,7 @@ impl Server {
         }
         node.set_drain_delay(options.drain_delay);
         let leader_watch = LeaderWatch::new(node.clone(), config.node.election_timeout);
+        let passwords = Passwords::new(node.budget().clone(), config.login_queue_max, env);
         let shared = Arc::new(SharedState::new(
             node.clone(),
             tokens,

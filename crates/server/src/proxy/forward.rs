@@ -6,7 +6,7 @@ use super::membership;
 use crate::auth::GATEWAY_HEADER;
 use crate::grpc::relay::{framed, relayed_headers, response_data};
 use crate::grpc::{self, Encoding, KEYSPACE_HEADER, MessageReader, Source};
-use crate::request::limits::{Limit, Limiter, Slot};
+use crate::request::limits::{Limit, Payer};
 use crate::request::method::{Kind, Method, unknown_method};
 use crate::request::status::{rejected, status};
 use crate::transport::{Body, CHUNK_BYTES, RequestBody, StreamItem};
@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 use prost::Message;
 use quorate_client::Lane;
 use quorate_core::Rejection;
+use quorate_node::budget::{Charge, Use};
 use quorate_proto::etcdserverpb::request_op::Request as Op;
 use quorate_proto::etcdserverpb::{RangeRequest, TxnRequest};
 use quorate_proto::quorate_v1;
@@ -30,8 +31,6 @@ use tonic::{Code, Status};
 /// Limits the memory needed to decode a transaction. Members enforce their own limit, 128 by default.
 const TXN_OPS_MAX: usize = 65_536;
 
-type Reader = MessageReader<Arc<Limiter>>;
-
 /// Forwards one request and returns the member's response.
 pub(super) async fn forward(proxy: Arc<Proxy>, lane: Arc<Lane>, request: Request<RequestBody>) -> Response<Body> {
     let (head, body) = request.into_parts();
@@ -39,7 +38,7 @@ pub(super) async fn forward(proxy: Arc<Proxy>, lane: Arc<Lane>, request: Request
     let Some(method) = Method::from_path(head.uri.path()) else {
         return grpc::error_response(&Status::unimplemented(unknown_method(head.uri.path())));
     };
-    let permit = match grpc::take_slot(&proxy.calls, method.class(), &head.extensions) {
+    let permit = match grpc::take_slot(&proxy.budget, method, &head.extensions) {
         Ok(slot) => slot,
         Err(failure) => {
             proxy.metrics.count(method, failure.code());
@@ -48,7 +47,12 @@ pub(super) async fn forward(proxy: Arc<Proxy>, lane: Arc<Lane>, request: Request
     };
     let encoding = Encoding::of(&head.headers);
     let bytes_max = proxy.limits.request_bytes_max;
-    let requests = Reader::new(Source::Client(body), encoding, proxy.inflight.clone(), bytes_max);
+    let requests = MessageReader::new(
+        Source::Client(body),
+        encoding,
+        Payer::internal(&proxy.budget).received(Use::Requests),
+        bytes_max,
+    );
     let call = Call {
         proxy,
         lane,
@@ -80,14 +84,14 @@ struct Call {
     headers: HeaderMap,
     /// The final status. The first one set wins, so a request error takes precedence over the reset that it causes.
     outcome: Arc<OnceLock<Status>>,
-    _permit: Slot,
+    _permit: Charge,
 }
 
 impl Call {
     /// Sends the call. Returns the keyspace that the member has confirmed, and the stream of response bytes.
     async fn begin(
         &self,
-        mut requests: Reader,
+        mut requests: MessageReader,
     ) -> Result<(Option<HeaderValue>, BoxStream<'static, Result<Bytes, Status>>), Status> {
         let response = if self.method.kind() == Kind::Bidi {
             self.send_stream(requests).await?
@@ -111,7 +115,12 @@ impl Call {
         if !proxy.namespace.applies_to(method) {
             return Ok((keyspace, data.boxed()));
         }
-        let responses = Reader::new(Source::local(data), Encoding::Gzip, proxy.inflight.clone(), usize::MAX);
+        let responses = MessageReader::new(
+            Source::local(data),
+            Encoding::Gzip,
+            Payer::internal(&proxy.budget).received(Use::Requests),
+            usize::MAX,
+        );
         // INVARIANT(refusal-unchanged): the member has already executed the request, so hitting a memory limit here
         // must not look like a rejection.
         let interrupted = |failure| Limit::of(&failure).map_or(failure, Limit::stream_error);
@@ -132,7 +141,7 @@ impl Call {
         self.proxy.members().forward(&self.lane, attempt).await
     }
 
-    async fn send_stream(&self, requests: Reader) -> Result<Response<MemberBody>, Status> {
+    async fn send_stream(&self, requests: MessageReader) -> Result<Response<MemberBody>, Status> {
         let proxy = self.proxy.clone();
         let method = self.method;
         let outcome = self.outcome.clone();
@@ -225,7 +234,7 @@ fn linearizable(method: Method, request: Bytes) -> Result<Bytes, Status> {
 /// Applies `rewrite` to each message of `reader` and yields the framed result in chunks, so that a message counts
 /// against the memory limit until its last chunk is sent.
 fn rewritten(
-    reader: Reader,
+    reader: MessageReader,
     rewrite: impl Fn(Bytes) -> Result<Bytes, Status> + Send,
 ) -> impl Stream<Item = Result<Bytes, Status>> + Send {
     stream::try_unfold((reader, rewrite, Bytes::new()), |(mut reader, rewrite, mut rest)| async move {

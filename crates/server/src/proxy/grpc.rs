@@ -8,9 +8,9 @@ use crate::error::StartError;
 use crate::grpc;
 use crate::http::{call_router, debug, response};
 use crate::os::systemd;
-use crate::request::class::Class;
 use crate::request::connection::Remote;
-use crate::request::limits::{Limiter, Slots};
+use crate::request::limits::{open_calls, with_call_caps};
+use crate::request::method::Method;
 use crate::telemetry::log;
 use crate::telemetry::metrics::ProxyMetrics;
 use crate::transport::listener::{PROBE_CONNECTIONS_MAX, Serves};
@@ -19,6 +19,7 @@ use axum::Router;
 use http::{Request, Response, Version};
 use parking_lot::Mutex;
 use quorate_client::{Client, ConnectOptions, Lane};
+use quorate_node::budget::Budget;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,8 +44,7 @@ pub(super) struct Proxy {
     configured: Client,
     /// The client for the URLs in the member list, if auto-sync has fetched it.
     pub synced: Mutex<Option<Client>>,
-    pub calls: Slots,
-    pub inflight: Arc<Limiter>,
+    pub budget: Budget,
     pub metrics: ProxyMetrics,
     /// Canceled at shutdown: the proxy stops accepting, ends streams and lets unary calls finish.
     pub stopping: CancellationToken,
@@ -76,8 +76,7 @@ impl GrpcProxy {
             members: Mutex::new(configured.clone()),
             configured,
             synced: Mutex::default(),
-            calls: Slots::new(limits.requests_max),
-            inflight: Arc::new(Limiter::new(limits.inflight_bytes_max)),
+            budget: with_call_caps(Budget::new(None), limits.requests_max, limits.inflight_bytes_max),
             metrics: ProxyMetrics::default(),
             stopping: CancellationToken::new(),
             tasks: TaskTracker::new(),
@@ -97,7 +96,7 @@ impl GrpcProxy {
         proxy.stopping.cancel();
         proxy.tasks.close();
         if timeout(proxy.limits.shutdown_timeout, proxy.tasks.wait()).await.is_err() {
-            tracing::warn!(calls = proxy.calls.used(), "shutdown timed out; aborting calls in flight");
+            tracing::warn!(calls = open_calls(&proxy.budget), "shutdown timed out; aborting calls in flight");
         }
         Ok(())
     }
@@ -221,7 +220,7 @@ impl Proxy {
             remote,
             common_name: None,
             closes: &self.metrics.closes,
-            progress: &Arc::default(),
+            account: &Arc::default(),
         };
         transport.serve(stream, dispatcher, stop).await;
     }
@@ -241,7 +240,7 @@ impl Handler for Dispatcher {
             return forward::forward(self.proxy.clone(), self.lane.clone(), request).await;
         }
         // The proxy's other routes are for probes and metrics.
-        let Ok(_slot) = grpc::take_slot(&self.proxy.calls, Class::Probe, request.extensions()) else {
+        let Ok(_slot) = grpc::take_slot(&self.proxy.budget, Method::HealthCheck, request.extensions()) else {
             return response::too_many_requests();
         };
         call_router(&self.router, request).await

@@ -37,7 +37,7 @@ async fn member_metrics(State(proxy): State<Arc<Proxy>>) -> Result<Response, Fai
 }
 
 async fn proxy_metrics(State(proxy): State<Arc<Proxy>>) -> Response {
-    response::metrics(metrics::render_proxy(&proxy.metrics, &proxy.calls, &proxy.inflight))
+    response::metrics(metrics::render_proxy(&proxy.metrics, &proxy.budget))
 }
 
 async fn profile(State(proxy): State<Arc<Proxy>>, uri: Uri) -> (StatusCode, String) {

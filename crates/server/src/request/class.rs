@@ -2,6 +2,7 @@
 //! limit does not compile until it has been decided here.
 
 use super::method::Method;
+use quorate_node::budget::Use;
 
 /// What a call does for its application.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,18 +25,11 @@ pub enum Class {
     Administration,
 }
 
-/// The classes that keep an application alive. Each has an allowance beyond `--max-concurrent-requests`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Allowance {
-    Renewals,
-    Watches,
-    Probes,
-}
-
 /// How the calls of a class are admitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Policy {
-    pub allowance: Option<Allowance>,
+    /// The classes that keep an application alive or relieve a member each have room beyond the limits on calls.
+    pub allowance: Option<Use>,
     /// Whether a call waits for its keyspace's rate limit.
     pub is_rate_limited: bool,
     /// Whether it waits for one of its keyspace's places for writes.
@@ -49,10 +43,10 @@ impl Class {
         const UNLIMITED: Policy =
             Policy { allowance: None, is_rate_limited: false, needs_place: false, may_return_much: false };
         match self {
-            Self::Renewal => Policy { allowance: Some(Allowance::Renewals), ..UNLIMITED },
-            Self::Watch => Policy { allowance: Some(Allowance::Watches), ..UNLIMITED },
-            Self::Probe => Policy { allowance: Some(Allowance::Probes), ..UNLIMITED },
-            Self::Login | Self::Administration => UNLIMITED,
+            Self::Renewal => Policy { allowance: Some(Use::Renewals), ..UNLIMITED },
+            Self::Watch => Policy { allowance: Some(Use::Watches), ..UNLIMITED },
+            Self::Probe => Policy { allowance: Some(Use::Probes), ..UNLIMITED },
+            Self::Login | Self::Administration => Policy { allowance: Some(Use::Remedies), ..UNLIMITED },
             Self::Read | Self::Bulk => Policy { is_rate_limited: true, may_return_much: true, ..UNLIMITED },
             Self::Write => Policy { is_rate_limited: true, needs_place: true, ..UNLIMITED },
             Self::Coordination => Policy { is_rate_limited: true, ..UNLIMITED },

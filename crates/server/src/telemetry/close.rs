@@ -14,7 +14,7 @@ pub enum CloseReason {
     KeepaliveTimeout,
     /// The client pinged too often.
     TooManyPings,
-    /// The client stopped reading a large response while memory was short.
+    /// The client stopped reading its responses while memory was short.
     SlowReader,
     /// The connection's keyspace has used up its share of the connections.
     KeyspaceShare,

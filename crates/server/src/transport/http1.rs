@@ -4,10 +4,9 @@
 //! distinguish that from a disconnect, so end of input cancels only requests that would otherwise never end.
 
 use super::error::Error;
-use super::{Handler, RequestBody, Socket, Transport};
+use super::{Handler, RequestBody, Socket, Transport, head_bytes};
 use crate::telemetry::close::CloseReason;
-use crate::transport::SendProgress;
-use crate::transport::send_progress::ChunkedBody;
+use crate::transport::chunked::ChunkedBody;
 use http::Request;
 use hyper::body::Incoming;
 use hyper::server::conn::http1::Builder;
@@ -47,13 +46,14 @@ async fn drive(
         has_request.store(true, Relaxed);
         is_long_running.store(handler.is_long_running(request.uri().path()), Relaxed);
         let handler = Arc::clone(&handler);
-        let progress = Arc::clone(transport.progress);
+        let head = transport.account.hold(head_bytes(request.uri(), request.headers()));
         async move {
+            let _head = head;
             let response = handler.handle(request.map(RequestBody::Http1)).await;
-            Ok::<_, Infallible>(response.map(|body| ChunkedBody::new(body, progress, false)))
+            Ok::<_, Infallible>(response.map(ChunkedBody::new))
         }
     });
-    let io = SharedSocket { socket: Arc::clone(socket), progress: Arc::clone(transport.progress) };
+    let io = SharedSocket { socket: Arc::clone(socket) };
     let connection = Builder::new()
         .half_close(true)
         // hyper's timeout would also close connections that are idle between requests.
@@ -92,17 +92,9 @@ fn classify(error: hyper::Error) -> Error {
     }
 }
 
-/// hyper's handle to the socket. Responses are sent one at a time, so every write is progress of the current one.
+/// hyper's handle to the socket.
 struct SharedSocket {
     socket: Arc<Mutex<Socket>>,
-    progress: Arc<SendProgress>,
-}
-
-impl SharedSocket {
-    fn record_progress(&self, written: usize) -> usize {
-        self.progress.advance();
-        written
-    }
 }
 
 impl AsyncRead for SharedSocket {
@@ -113,7 +105,7 @@ impl AsyncRead for SharedSocket {
 
 impl AsyncWrite for SharedSocket {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut *self.socket.lock()).poll_write(context, bytes).map_ok(|written| self.record_progress(written))
+        Pin::new(&mut *self.socket.lock()).poll_write(context, bytes)
     }
 
     fn poll_write_vectored(
@@ -121,9 +113,7 @@ impl AsyncWrite for SharedSocket {
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut *self.socket.lock())
-            .poll_write_vectored(context, slices)
-            .map_ok(|written| self.record_progress(written))
+        Pin::new(&mut *self.socket.lock()).poll_write_vectored(context, slices)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -136,34 +126,5 @@ impl AsyncWrite for SharedSocket {
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut *self.socket.lock()).poll_shutdown(context)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::transport::{CHUNK_BYTES, READ_TIMEOUT};
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
-
-    /// Covers long gateway lines, which are not split into chunks.
-    #[tokio::test(start_paused = true)]
-    async fn a_slow_reader_of_a_large_response_is_not_stalled() {
-        const CHUNKS: usize = 6;
-        let (mut client, server) = tokio::io::duplex(CHUNK_BYTES);
-        let progress = Arc::new(SendProgress::default());
-        let socket = Arc::new(Mutex::new(Socket::new(Box::new(server))));
-        let mut server = SharedSocket { socket, progress: Arc::clone(&progress) };
-        let line = progress.track(vec![0_u8; CHUNKS * CHUNK_BYTES].into());
-        let reads = async {
-            let mut chunk = vec![0; CHUNK_BYTES];
-            for _ in 0..CHUNKS {
-                tokio::time::sleep(READ_TIMEOUT / 2).await;
-                client.read_exact(&mut chunk).await.unwrap();
-            }
-        };
-        tokio::select! {
-            () = progress.stalled(|| true) => panic!("a slow reader was reported as stalled"),
-            (sent, ()) = async { tokio::join!(server.write_all(&line), reads) } => sent.unwrap(),
-        }
     }
 }

@@ -11,27 +11,28 @@ use super::keepalive::Keepalive;
 use super::overflow::Overflow;
 use super::request_body::{Pump, RequestBody};
 use super::wire::{Wire, WireState};
-use super::{Handler, Socket, Transport};
+use super::{Handler, Socket, Transport, head_bytes};
 use crate::config::Limits;
-use crate::request::limits::{Limiter, Reservation};
+use crate::request::limits::{Account, Direction, Hold, OpenStream};
 use crate::transport::executor::InlineTasks;
-use crate::transport::send_progress::ChunkedBody;
-use crate::transport::{Body, InlineExecutor, SendProgress};
+use crate::transport::{Body, CHUNK_BYTES, InlineExecutor};
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use h2::server::{Builder, SendResponse};
 use h2::{Reason, RecvStream, SendStream};
 use http::header::CONTENT_LENGTH;
-use http::{Method, Request, Response};
+use http::{HeaderMap, Method, Request, Response};
 use http_body::Body as _;
 use hyper::rt::Executor;
+use std::convert::Infallible;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::sync::oneshot;
+use tonic::Status;
 
 /// Unread request bytes per stream.
 const STREAM_WINDOW_BYTES: u32 = 256 << 10;
@@ -41,13 +42,23 @@ const CONNECTION_WINDOW_BYTES: u32 = 1 << 20;
 const RESERVED_REQUESTS: usize = 16_384;
 /// The lowest stream limit that RFC 9113 recommends.
 const ADVERTISED_STREAMS_MIN: u32 = 100;
+/// The task of a stream that waits for its client, with a small response.
+const STALLED_STREAM_BYTES: usize = 8 << 10;
+/// A shorter wait is ordinary flow control, during which little is [read ahead](ReadAhead).
+const READ_AHEAD_DELAY: Duration = Duration::from_millis(100);
+/// The status of a stream that has given way.
+const NOT_READ: &str = "quorate: the response was not read, and the member needs its memory";
 /// How long a failed connection waits to send its last frames.
 const LAST_FRAMES_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Request extension: the connection has used up its share of `--max-concurrent-requests`, so the request needs an
-/// [allowance](crate::request::class::Allowance).
+/// [allowance](crate::request::class::Policy::allowance).
 #[derive(Clone, Copy)]
 pub struct TooManyStreams;
+
+/// Response extension: the bytes that pile up behind the body while its client does not read.
+#[derive(Clone, Copy)]
+pub struct ReadAhead(pub usize);
 
 pub async fn serve(transport: &Transport<'_>, socket: Socket, handler: Arc<impl Handler>, stop: impl Future) {
     let socket = Coalescer::new(socket);
@@ -96,8 +107,8 @@ async fn drive(
     let mut keepalive = Keepalive::new(connection.ping_pong().expect("taken only once"), limits);
     let streams = Arc::new(Streams {
         handler,
-        open: Arc::new(Limiter::new(request_share(limits))),
-        progress: Arc::clone(transport.progress),
+        streams_max: request_share(limits),
+        account: Arc::clone(transport.account),
         executor: InlineExecutor::default(),
     });
     let mut requests = InlineTasks::new(streams.executor.clone());
@@ -105,6 +116,7 @@ async fn drive(
     let mut overflow = Overflow::new();
     let mut stop = pin!(stop);
     let mut is_stopping = false;
+    let mut buffered = transport.account.hold(0);
     let mut batches = pin!(poll_fn(|context| {
         if !is_stopping && stop.as_mut().poll(context).is_ready() {
             is_stopping = true;
@@ -122,6 +134,7 @@ async fn drive(
         if state.finish_batch(context) > 0 {
             keepalive.record_activity();
         }
+        buffered.resize(state.buffered_bytes());
         keepalive.poll(context).map(Err)
     }));
     poll_fn(|context| requests.poll_with(batches.as_mut(), context)).await
@@ -130,8 +143,8 @@ async fn drive(
 /// State shared by the streams of one connection.
 struct Streams<H> {
     handler: Arc<H>,
-    open: Arc<Limiter>,
-    progress: Arc<SendProgress>,
+    streams_max: usize,
+    account: Arc<Account>,
     executor: InlineExecutor,
 }
 
@@ -155,13 +168,15 @@ impl<H: Handler> Streams<H> {
             return None;
         }
         let (mut head, stream) = request.into_parts();
-        let permit = Limiter::try_reserve(Arc::clone(&self.open), 1);
+        let permit = self.account.open_stream(self.streams_max);
+        let head_bytes = head_bytes(&head.uri, &head.headers);
+        let head_hold = (head_bytes > 0).then(|| self.account.hold(head_bytes));
         if permit.is_none() {
             head.extensions.insert(TooManyStreams);
         }
         let is_head = head.method == Method::HEAD;
         let content_length = head.headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
-        let (body, pump) = RequestBody::http2(stream, content_length, context);
+        let (body, pump) = RequestBody::http2(stream, content_length, &self.account, context);
         // A body that is still arriving needs the connection's executor.
         let placement = if pump.is_none() && overflow.is_excess() {
             let handler = Arc::clone(&self.handler);
@@ -175,7 +190,7 @@ impl<H: Handler> Streams<H> {
         };
         let streams = Arc::clone(self);
         self.executor.execute(async move {
-            if let Err(error) = streams.respond(placement, is_head, sender, permit).await {
+            if let Err(error) = streams.respond(placement, is_head, sender, (permit, head_hold)).await {
                 tracing::trace!(%error, "stream ended early");
             }
         });
@@ -187,7 +202,7 @@ impl<H: Handler> Streams<H> {
         placement: Placement,
         is_head: bool,
         mut sender: SendResponse<Bytes>,
-        _permit: Option<Reservation<Arc<Limiter>>>,
+        _held: (Option<OpenStream>, Option<Hold>),
     ) -> Result<(), h2::Error> {
         let response = async {
             match placement {
@@ -204,35 +219,81 @@ impl<H: Handler> Streams<H> {
             head.headers.insert(CONTENT_LENGTH, bytes.len().into());
         }
         let is_empty = is_head || body.is_end_stream();
+        let ReadAhead(read_ahead_bytes) = head.extensions.remove().unwrap_or(ReadAhead(0));
         let stream = sender.send_response(Response::from_parts(head, ()), is_empty)?;
-        if is_empty {
-            Ok(())
-        } else {
-            send_body(ChunkedBody::new(body, Arc::clone(&self.progress), true), stream).await
-        }
+        if is_empty { Ok(()) } else { send_body(body, stream, &self.account, read_ahead_bytes).await }
     }
 }
 
-async fn send_body(mut body: ChunkedBody, mut stream: SendStream<Bytes>) -> Result<(), h2::Error> {
+/// Sends a response, and gives h2 no more than the client can receive. What a stalled client leaves unsent thus stays
+/// with the stream's task, which can give it up.
+async fn send_body(
+    mut body: Body,
+    mut stream: SendStream<Bytes>,
+    account: &Arc<Account>,
+    read_ahead_bytes: usize,
+) -> Result<(), h2::Error> {
+    let is_grpc = matches!(body, Body::Unary(_) | Body::Stream(_));
     loop {
         let next = poll_fn(|context| match stream.poll_reset(context)? {
             Poll::Ready(reason) => Poll::Ready(Err(h2::Error::from(reason))),
             Poll::Pending => Pin::new(&mut body).poll_frame(context).map(Ok),
         });
         let Some(Ok(frame)) = next.await? else { return stream.send_data(Bytes::new(), true) };
-        let data = match frame.into_data() {
-            Ok(data) if data.is_empty() => continue,
+        let mut data = match frame.into_data() {
             Ok(data) => data,
             Err(trailers) => return stream.send_trailers(trailers.into_trailers().unwrap_or_default()),
         };
-        // h2 buffers whatever it is given, so wait until the client can receive more.
-        stream.reserve_capacity(1);
+        while !data.is_empty() {
+            stream.reserve_capacity(data.len().min(CHUNK_BYTES));
+            let must_wait = stream.capacity() == 0 || account.is_blocked();
+            // Boxed so that it does not enlarge the future of every call.
+            if must_wait && !Box::pin(wait_for_room(&mut stream, account, read_ahead_bytes)).await? {
+                return give_way(stream, is_grpc);
+            }
+            account.advance();
+            let part = data.split_to(data.len().min(stream.capacity()));
+            if data.is_empty() && body.is_end_stream() {
+                return stream.send_data(part, true);
+            }
+            stream.send_data(part, false)?;
+        }
+    }
+}
+
+/// Returns `false` if the stream must give way before the client can receive more.
+async fn wait_for_room(
+    stream: &mut SendStream<Bytes>,
+    account: &Arc<Account>,
+    read_ahead_bytes: usize,
+) -> Result<bool, h2::Error> {
+    // The call's own charge may have ended with its handler.
+    let mut hold = account.hold(STALLED_STREAM_BYTES);
+    let room = async {
+        account.unblocked().await;
         while stream.capacity() == 0 {
             poll_fn(|context| stream.poll_capacity(context)).await.ok_or(Reason::CANCEL)??;
         }
-        if body.is_end_stream() {
-            return stream.send_data(data, true);
-        }
-        stream.send_data(data, false)?;
+        Ok(true)
+    };
+    let read_ahead = async {
+        tokio::time::sleep(READ_AHEAD_DELAY).await;
+        hold.resize(STALLED_STREAM_BYTES + read_ahead_bytes);
+        std::future::pending::<Infallible>().await
+    };
+    tokio::select! {
+        biased;
+        room = account.wait_for_client(Direction::Send, room) => room.unwrap_or(Ok(false)),
+        never = read_ahead, if read_ahead_bytes > 0 => match never {},
     }
+}
+
+/// Ends a stalled stream. gRPC clients get `Unavailable`, after which they resume their watches.
+fn give_way(mut stream: SendStream<Bytes>, is_grpc: bool) -> Result<(), h2::Error> {
+    let mut trailers = HeaderMap::new();
+    if is_grpc && Status::unavailable(NOT_READ).add_header(&mut trailers).is_ok() {
+        return stream.send_trailers(trailers);
+    }
+    stream.send_reset(Reason::INTERNAL_ERROR);
+    Ok(())
 }

@@ -52,10 +52,14 @@ impl InboundFilter {
         }
     }
 
+    /// The bytes of an incomplete header block.
+    pub fn withheld_bytes(&self) -> usize {
+        self.block.as_ref().map_or(0, |block| block.bytes)
+    }
+
     /// Moves processed bytes to `buf` and returns their number.
     pub fn pop(&mut self, buf: &mut ReadBuf<'_>) -> usize {
-        let withheld = self.block.as_ref().map_or(0, |block| block.bytes);
-        let length = buf.remaining().min(self.output.len() - withheld);
+        let length = buf.remaining().min(self.output.len() - self.withheld_bytes());
         buf.put_slice(&self.output[..length]);
         self.output.advance(length);
         if self.output.is_empty() {

@@ -4,6 +4,7 @@
 //! is logged and counted.
 
 mod authority;
+mod chunked;
 mod coalescer;
 mod error;
 mod executor;
@@ -20,27 +21,27 @@ mod permit;
 mod pings;
 mod request_body;
 mod response_body;
-mod send_progress;
 mod socket;
 #[cfg(test)]
 mod tests;
 pub mod tls;
 mod wire;
 
+pub use chunked::CHUNK_BYTES;
 pub use executor::{InlineExecutor, poll_on_wake};
-pub use http2::TooManyStreams;
+pub use http2::{ReadAhead, TooManyStreams};
 pub use permit::ConnectionPermit;
 pub use request_body::RequestBody;
 pub use response_body::{Body, StreamItem};
-pub use send_progress::{CHUNK_BYTES, SendProgress};
 pub use socket::{Socket, Stream};
 
 use crate::config::Limits;
 use crate::request::connection::Remote;
+use crate::request::limits::Account;
 use crate::telemetry::close::CloseCounters;
 use error::Error;
 use futures::future::maybe_done;
-use http::{Request, Response};
+use http::{HeaderMap, Request, Response, Uri};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -73,8 +74,8 @@ pub struct Transport<'a> {
     pub common_name: Option<Arc<str>>,
     /// Counts the connection if a limit closes it.
     pub closes: &'a CloseCounters,
-    /// Tracks the progress of large responses.
-    pub progress: &'a Arc<SendProgress>,
+    /// Counts what the connection holds.
+    pub account: &'a Arc<Account>,
 }
 
 impl Transport<'_> {
@@ -83,7 +84,7 @@ impl Transport<'_> {
     pub async fn serve(&self, stream: Box<dyn Stream>, handler: impl Handler, stop: impl Future<Output = ()>) {
         // All connections wait on the same token; polling it for every request would contend on its lock.
         let mut stop = pin!(maybe_done(poll_on_wake(stop)));
-        let mut socket = Socket::new(stream);
+        let mut socket = Socket::new(stream).reporting_to(self.account);
         let is_http2 = timeout(self.limits.header_read_timeout, socket.starts_with(frame::PREFACE));
         match finish_handshake(is_http2, stop.as_mut()).await {
             Some(Ok(Ok(true))) => http2::serve(self, socket, Arc::new(handler), stop).await,
@@ -118,4 +119,12 @@ pub async fn finish_handshake<F: Future>(handshake: F, stop: impl Future) -> Opt
         output = handshake => Some(output),
         () = expired => None,
     }
+}
+
+/// The memory of a request's head beyond what its call is charged. Handlers may copy it once.
+fn head_bytes(uri: &Uri, headers: &HeaderMap) -> usize {
+    const FIELD_BYTES: usize = 64;
+    const COVERED_BYTES: usize = 2 << 10;
+    let fields: usize = headers.iter().map(|(name, value)| FIELD_BYTES + name.as_str().len() + value.len()).sum();
+    2 * (fields + uri.path_and_query().map_or(0, |path| path.as_str().len())).saturating_sub(COVERED_BYTES)
 }

@@ -5,6 +5,7 @@
 //! the handler reads, so the HTTP/2 windows limit the memory of a stalled stream whatever its frame sizes.
 
 use super::frame::PAYLOAD_BYTES_MAX;
+use crate::request::limits::{Account, Hold};
 use bytes::{Bytes, BytesMut};
 use futures::task::AtomicWaker;
 use h2::{FlowControl, Reason, RecvStream};
@@ -47,6 +48,7 @@ impl RequestBody {
     pub(super) fn http2(
         mut stream: RecvStream,
         content_length: Option<u64>,
+        account: &Arc<Account>,
         context: &mut Context<'_>,
     ) -> (Self, Option<Pump>) {
         let mut buffer = Buffer::default();
@@ -66,6 +68,7 @@ impl RequestBody {
             // The pump receives the same error.
             Poll::Ready(Some(Err(_))) | Poll::Pending => {}
         }
+        buffer.hold = Some(account.hold(buffer.bytes));
         let channel = Arc::new(Channel { buffer: Mutex::new(buffer), ..Channel::default() });
         let reader = Reader {
             channel: Arc::clone(&channel),
@@ -129,13 +132,23 @@ struct Buffer {
     chunks: VecDeque<Bytes>,
     /// Small frames that follow `chunks`, concatenated.
     partial: BytesMut,
+    bytes: usize,
+    hold: Option<Hold>,
     /// The body has ended or the reader is gone.
     is_closed: bool,
     error: Option<h2::Error>,
 }
 
 impl Buffer {
+    fn set_bytes(&mut self, bytes: usize) {
+        self.bytes = bytes;
+        if let Some(hold) = &mut self.hold {
+            hold.resize(bytes);
+        }
+    }
+
     fn push(&mut self, data: Bytes) {
+        self.set_bytes(self.bytes + data.len());
         if self.partial.len() + data.len() > PAYLOAD_BYTES_MAX {
             self.chunks.push_back(std::mem::take(&mut self.partial).freeze());
         }
@@ -147,9 +160,11 @@ impl Buffer {
     }
 
     fn pop(&mut self) -> Option<Bytes> {
-        self.chunks
-            .pop_front()
-            .or_else(|| (!self.partial.is_empty()).then(|| std::mem::take(&mut self.partial).freeze()))
+        let partial = &mut self.partial;
+        let chunk =
+            self.chunks.pop_front().or_else(|| (!partial.is_empty()).then(|| std::mem::take(partial).freeze()))?;
+        self.set_bytes(self.bytes - chunk.len());
+        Some(chunk)
     }
 }
 

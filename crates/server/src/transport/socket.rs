@@ -1,9 +1,11 @@
-//! A byte stream with lookahead and a lingering close.
+//! A byte stream with lookahead and a lingering close, which notices when its client stops reading.
 
+use crate::request::limits::{Account, Hold};
 use bytes::{Buf, BytesMut};
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
@@ -15,6 +17,9 @@ const LINGER_IDLE: Duration = Duration::from_secs(1);
 const LINGER_MAX: Duration = Duration::from_secs(3);
 const LOOKAHEAD_BYTES_MAX: usize = 4 << 10;
 
+/// The write buffers of HTTP and TLS, which are full while the socket accepts nothing.
+const BLOCKED_BYTES: usize = 192 << 10;
+
 /// A TCP, Unix, TLS or simulated connection.
 pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<I: AsyncRead + AsyncWrite + Unpin + Send> Stream for I {}
@@ -23,12 +28,28 @@ impl<I: AsyncRead + AsyncWrite + Unpin + Send> Stream for I {}
 pub struct Socket {
     stream: Box<dyn Stream>,
     lookahead: BytesMut,
+    buffers: Option<Hold>,
+    is_write_pending: bool,
 }
 
 impl Socket {
     /// Wraps `stream`.
     pub fn new(stream: Box<dyn Stream>) -> Self {
-        Self { stream, lookahead: BytesMut::new() }
+        Self { stream, lookahead: BytesMut::new(), buffers: None, is_write_pending: false }
+    }
+
+    /// Tells `account` whenever writes begin or cease to wait.
+    pub fn reporting_to(self, account: &Arc<Account>) -> Self {
+        Self { buffers: Some(account.hold(0)), ..self }
+    }
+
+    fn report<T>(&mut self, write: Poll<T>) -> Poll<T> {
+        let is_blocked = write.is_pending();
+        if let Some(buffers) = self.buffers.as_mut().filter(|buffers| buffers.account().is_blocked() != is_blocked) {
+            buffers.resize(if is_blocked { BLOCKED_BYTES } else { 0 });
+            buffers.account().set_blocked(is_blocked);
+        }
+        write
     }
 
     /// Whether the unread bytes start with `prefix`. Returns at the first mismatch.
@@ -100,7 +121,9 @@ impl AsyncRead for Socket {
 
 impl AsyncWrite for Socket {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(context, bytes)
+        let write = Pin::new(&mut self.stream).poll_write(context, bytes);
+        self.is_write_pending = write.is_pending();
+        self.report(write)
     }
 
     fn poll_write_vectored(
@@ -108,7 +131,9 @@ impl AsyncWrite for Socket {
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(context, slices)
+        let write = Pin::new(&mut self.stream).poll_write_vectored(context, slices);
+        self.is_write_pending = write.is_pending();
+        self.report(write)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -116,7 +141,9 @@ impl AsyncWrite for Socket {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(context)
+        let flush = Pin::new(&mut self.stream).poll_flush(context);
+        // hyper also flushes while a write still waits, and without TLS that always succeeds.
+        if flush.is_pending() || !self.is_write_pending { self.report(flush) } else { flush }
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {

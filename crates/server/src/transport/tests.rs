@@ -34,14 +34,9 @@ fn serve(server: impl Stream + 'static, handler: impl Handler, stop_after: Durat
     tokio::spawn(async move {
         let limits = Limits { keepalive_interval: HOUR, ..Limits::default() };
         let closes = CloseCounters::default();
-        let progress = Arc::default();
-        let transport = Transport {
-            limits: &limits,
-            remote: Remote::Unix,
-            common_name: None,
-            closes: &closes,
-            progress: &progress,
-        };
+        let account = Arc::default();
+        let transport =
+            Transport { limits: &limits, remote: Remote::Unix, common_name: None, closes: &closes, account: &account };
         transport.serve(Box::new(server), handler, sleep(stop_after)).await;
         closes.iter().filter(|(_, count)| *count > 0).map(|(reason, _)| reason).collect()
     })

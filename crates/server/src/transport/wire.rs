@@ -19,6 +19,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 const BATCH_FRAMES: usize = 512;
 /// Reading stops after this many frames while writes are blocked, because each frame can queue a response inside h2.
 const BACKLOG_FRAMES_MAX: usize = 32_768;
+/// What such a response takes.
+const BACKLOG_FRAME_BYTES: usize = 512;
 
 /// State shared by a [`Wire`], which h2 owns, and the task that polls h2.
 #[derive(Default)]
@@ -26,6 +28,8 @@ pub struct WireState {
     batch_frames: AtomicUsize,
     /// Frames read since h2 last wrote everything it had.
     backlog_frames: AtomicUsize,
+    /// The received part of a header block.
+    header_bytes: AtomicUsize,
     is_write_blocked: AtomicBool,
     violation: OnceLock<Error>,
 }
@@ -45,6 +49,11 @@ impl WireState {
             context.waker().wake_by_ref();
         }
         frames
+    }
+
+    /// The memory that unfinished headers and unsent frames take.
+    pub fn buffered_bytes(&self) -> usize {
+        self.header_bytes.load(Relaxed) + self.backlog_frames.load(Relaxed) * BACKLOG_FRAME_BYTES
     }
 
     /// The limit that closed the connection, if any.
@@ -112,6 +121,7 @@ impl<'a, I> Wire<'a, I> {
             }
         });
         self.state.batch_frames.fetch_add(frames, Relaxed);
+        self.state.header_bytes.store(self.inbound.withheld_bytes(), Relaxed);
     }
 
     fn sent(&mut self, mut bytes: &[u8]) {

@@ -135,9 +135,9 @@ async fn large_requests_are_rejected_by_decoded_size() {
     server.server.shutdown().await;
 }
 
-/// While it is being read, a request reserves its declared length instead of the maximum request size.
+/// A request is charged for its JSON, not for the maximum request size.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_request_reserves_its_content_length() {
+async fn a_request_is_charged_for_its_own_length() {
     let server = start(&["--max-inflight-bytes=100000"]).await;
     let put = |bytes: usize| format!(r#"{{"key":"Zm9v","value":"{}"}}"#, "A".repeat(bytes / 3 * 4));
     let (status, body) = post(&server.address, "/v3/kv/put", &put(60_000)).await;

@@ -71,7 +71,8 @@ impl Ledger {
         let (clients_max, work_max) = (clients_max(all), work_max(all));
         match pool {
             Pool::Clients => (self.client_bytes, clients_max.min(all - self.work_bytes.min(work_max))),
-            Pool::Work => (self.work_bytes, work_max.min(all - self.client_bytes.min(clients_max))),
+            // Work can wait, so it leaves room for calls that arrive meanwhile.
+            Pool::Work => (self.work_bytes, work_max.min(all - all / 12 - self.client_bytes.min(clients_max))),
             Pool::None => (0, usize::MAX),
         }
     }

@@ -277,6 +277,11 @@ impl Charge {
         self.amount.load(Relaxed)
     }
 
+    /// What it is for.
+    pub fn purpose(&self) -> Use {
+        self.purpose
+    }
+
     /// The budget that it counts against.
     pub fn budget(&self) -> &Budget {
         &self.budget

@@ -56,7 +56,7 @@ fn an_oversized_response_blocks_only_its_own_keyspace() {
 
 #[test]
 fn clients_and_work_share_the_memory_but_leave_each_other_a_part() {
-    for (first, second, expected) in [(Use::Watchers, Use::Jobs, [32, 16]), (Use::Jobs, Use::Watchers, [36, 12])] {
+    for (first, second, expected) in [(Use::Watchers, Use::Jobs, [32, 12]), (Use::Jobs, Use::Watchers, [36, 12])] {
         let budget = small();
         let held = [first, second].map(|purpose| fill(&budget, purpose, MIB));
         assert_eq!(held.each_ref().map(Vec::len), expected);

@@ -32,6 +32,8 @@ pub enum Use {
 
     /// The buffers and state of connections and streams.
     Buffers,
+    /// What connections hold beyond that, because a client or a handler does not read.
+    Unread,
     /// The received part of requests, until they have been executed.
     Requests,
     /// The same, from clients that have not logged in.
@@ -124,7 +126,7 @@ impl Use {
             Self::AnonymousCalls | Self::Logins => (0, Pool::None, Refused::Never, Sharing::HalfOfRest),
             Self::AnonymousRequests => (0, Pool::None, Refused::Never, Sharing::HalfOfRest),
             Self::Scans | Self::LongReads => (0, Pool::None, Refused::Never, Sharing::AllButOne),
-            Self::Buffers | Self::Watchers => (1, Pool::Clients, Refused::Always, Sharing::Common),
+            Self::Buffers | Self::Unread | Self::Watchers => (1, Pool::Clients, Refused::Always, Sharing::Common),
             Self::Requests => (1, Pool::Clients, Refused::UnlessAlone, Sharing::HalfOfRest),
             Self::WatchEvents | Self::WatchBacklog => (1, Pool::Work, Refused::Always, Sharing::HalfOfRest),
             Self::WatchHistory | Self::Reading => (1, Pool::Work, Refused::UnlessAlone, Sharing::Common),

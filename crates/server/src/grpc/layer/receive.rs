@@ -5,11 +5,23 @@ use crate::grpc::admission::blame_lost_leader;
 use crate::grpc::call::{Call, UnaryCall};
 use crate::grpc::tracker::CallTracker;
 use crate::grpc::txn_scan::check_txn_ops;
+use crate::request::limits::Limit;
+use crate::request::method::Method;
 use bytes::Bytes;
+use quorate_node::budget::{Budget, Charge, Use};
 use quorate_node::stages;
 use std::sync::Arc;
-use tonic::Code;
+use tonic::{Code, Status};
 use tower::{ServiceExt, service_fn};
+
+/// An anonymous client's login waits in a queue of its own. Its other unary calls do not wait.
+fn charge_complete_request(budget: &Budget, method: Method) -> Result<Charge, Status> {
+    if method == Method::Authenticate {
+        budget.try_charge(Use::Logins, 1).map_err(|_| Limit::LoginQueue.rejection())
+    } else {
+        Ok(budget.empty(Use::Logins))
+    }
+}
 
 pub fn receive(inner: impl Handler<UnaryCall, Bytes>) -> impl Handler<Box<Call>, Bytes> {
     service_fn(move |mut call: Box<Call>| {
@@ -27,6 +39,9 @@ pub fn receive(inner: impl Handler<UnaryCall, Bytes>) -> impl Handler<Box<Call>,
             reader.take_body().drain_in_background(call.executor.as_ref());
             let message = message.and_then(|message| {
                 tracker.received(&message);
+                if let Some(seat) = &call.ctx.seat {
+                    seat.leave(|| charge_complete_request(&call.ctx.budget, method))?;
+                }
                 check_txn_ops(method, &message, shared.txn_ops_max).map(|()| message)
             });
             let audited = shared.audit_log(method).and(Some(call.requester));

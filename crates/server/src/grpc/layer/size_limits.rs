@@ -3,11 +3,11 @@
 use super::Handler;
 use crate::grpc::admission::class_of;
 use crate::grpc::call::{Reply, UnaryCall};
-use crate::grpc::response_memory::{RESPONSE_BYTES_UNTRACKED, track_response, try_track_response};
-use crate::request::limits::Limit;
+use crate::request::limits::{Limit, SMALL_RESPONSE_BYTES_MAX};
 use crate::request::status::{rejected, response_dropped};
 use bytes::Bytes;
 use quorate_core::Rejection;
+use quorate_node::budget::Use;
 use tokio::time::Instant;
 use tonic::Status;
 use tower::{ServiceExt, service_fn};
@@ -52,15 +52,15 @@ async fn repeat_with_memory(
                 let (turn, _reservation) = admission.wait_for_response_memory(bytes, began).await?;
                 turn.finish(true);
                 match inner.oneshot(call.clone()).await {
-                    Ok(Reply { frame, .. }) if frame.len() <= bytes + RESPONSE_BYTES_UNTRACKED => {
-                        return Ok(track_response(&call.ctx.budget, frame));
+                    Ok(Reply { frame, .. }) if frame.len() <= bytes + SMALL_RESPONSE_BYTES_MAX => {
+                        return Ok(call.ctx.payer.track(frame));
                     }
                     reply => reply,
                 }
             }
             // Such calls take turns, or they would crowd each other out again.
             Attempt::Crowded => {
-                let (turn, _) = admission.wait_for_response_memory(0, began).await?;
+                let turn = admission.wait_for_response_turn(began).await?;
                 let reply = inner.oneshot(call.clone()).await;
                 turn.finish(reply.is_ok());
                 reply
@@ -88,11 +88,11 @@ fn attempt(call: &UnaryCall, reply: Result<Reply, Status>) -> Result<Attempt, St
     // rejected.
     if has_changed {
         // Writes that were admitted together can all return large values.
-        let is_overdrawn = ctx.budget.response_bytes.used() / 2 >= ctx.node.config().answer_bytes_max;
-        if is_overdrawn && bytes > RESPONSE_BYTES_UNTRACKED {
+        let is_over_cap = || ctx.budget.used(Use::Responses) / 2 >= ctx.node.config().answer_bytes_max;
+        if bytes > SMALL_RESPONSE_BYTES_MAX && is_over_cap() || ctx.payer.must_drop(bytes) {
             return Err(response_dropped());
         }
-        return Ok(Attempt::Responded(track_response(&ctx.budget, frame)));
+        return Ok(Attempt::Responded(ctx.payer.track(frame)));
     }
-    Ok(try_track_response(&ctx.budget, frame).map_or(Attempt::NeedsMemory { bytes }, Attempt::Responded))
+    Ok(ctx.payer.try_track(frame).map_or(Attempt::NeedsMemory { bytes }, Attempt::Responded))
 }

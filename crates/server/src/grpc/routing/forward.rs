@@ -3,16 +3,17 @@
 
 use super::origin::Origin;
 use super::{NOT_SERVED_HEADER, tunnels};
-use crate::grpc::admission::Admission;
+use crate::grpc::admission::{Admission, class_of};
 use crate::grpc::relay::{framed, relayed_headers, response_data};
 use crate::grpc::{
-    Budget, Encoding, MessageReader, OVERHEAD_BYTES, SharedState, Source, error_response, ok_response, track_response,
+    Encoding, KeyspaceBudget, MessageReader, OVERHEAD_BYTES, PREFIX_BYTES, SharedState, Source, error_response,
+    ok_response,
 };
 use crate::request::connection::Remote;
-use crate::request::limits::{Limit, Limiter};
+use crate::request::limits::{Limit, Payer};
 use crate::request::method::{Kind, Method};
-use crate::request::status::status;
-use crate::transport::{Body, StreamItem};
+use crate::request::status::{response_dropped, status};
+use crate::transport::{Body, ReadAhead, StreamItem};
 use bytes::Bytes;
 use futures::channel::oneshot;
 use futures::stream::{self, BoxStream};
@@ -23,15 +24,17 @@ use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::body::Incoming;
 use quorate_core::MemberId;
 use quorate_node::Error;
+use quorate_node::budget::{Charge, Use};
 use std::sync::{Arc, OnceLock};
+use tokio::time::Instant;
 use tonic::Status;
 
-type Reader = MessageReader<Arc<Limiter>>;
 type Messages = BoxStream<'static, Result<Bytes, Status>>;
 
 pub(super) struct Forward {
     shared: Arc<SharedState>,
-    budget: Arc<Budget>,
+    budget: Arc<KeyspaceBudget>,
+    payer: Payer,
     method: Method,
     head: request::Parts,
     /// The headers for the other member.
@@ -39,7 +42,7 @@ pub(super) struct Forward {
     /// The only message, with its prefix. `None` if the client sends a stream.
     message: Option<Bytes>,
     /// The stream. It also keeps a single message counted against the in-flight limit.
-    requests: Reader,
+    requests: MessageReader,
 }
 
 /// A call that a member has accepted.
@@ -66,9 +69,43 @@ async fn give_up(shared: &SharedState, method: Method, member: MemberId) {
 }
 
 /// Yields whole messages, each with its prefix.
-fn messages(reader: Reader) -> Messages {
-    let next = async |mut reader: Reader| reader.next().await?.map(|it| Ok((framed(&it)?, reader))).transpose();
+fn messages(reader: MessageReader) -> Messages {
+    let next = async |mut reader: MessageReader| reader.next().await?.map(|it| Ok((framed(&it)?, reader))).transpose();
     stream::try_unfold(reader, next).boxed()
+}
+
+fn data(response: Response<Incoming>) -> Messages {
+    response_data(response.map(|body| body.map_err(|error| lost(&error.to_string()))), lost).boxed()
+}
+
+/// Returns a unary response, or its size if there is no memory for it and the call `may_repeat`.
+async fn receive_if_it_fits(
+    payer: &Payer,
+    response: Response<Incoming>,
+    reserved: Option<Charge>,
+    may_repeat: bool,
+) -> Result<Result<Bytes, usize>, Status> {
+    let mut data = data(response);
+    let mut message = Vec::new();
+    while message.len() < PREFIX_BYTES
+        && let Some(chunk) = data.try_next().await?
+    {
+        message.extend_from_slice(&chunk);
+    }
+    let Some(&[_, length @ ..]) = message.first_chunk::<PREFIX_BYTES>() else { return Ok(Ok(message.into())) };
+    let bytes = PREFIX_BYTES + u32::from_be_bytes(length) as usize;
+    let _charge = match reserved.filter(|charge| charge.amount() >= bytes).or_else(|| payer.reserve_response(bytes)) {
+        Some(charge) => charge,
+        None if may_repeat => return Ok(Err(bytes)),
+        // INVARIANT(refusal-unchanged): the call may have had effects.
+        None if payer.must_drop(bytes) => return Err(response_dropped()),
+        None => payer.charge_response(bytes),
+    };
+    message.reserve_exact(bytes.saturating_sub(message.len()));
+    while let Some(chunk) = data.try_next().await? {
+        message.extend_from_slice(&chunk);
+    }
+    Ok(Ok(payer.track(message.into())))
 }
 
 impl Forward {
@@ -82,23 +119,25 @@ impl Forward {
         let (head, body) = request.into_parts();
         let budget = shared.budgets.of(&origin.keyspace);
         let bytes_max = shared.request_bytes_max + OVERHEAD_BYTES;
-        let mut requests = Reader::new(body, Encoding::of(&head.headers), Arc::clone(&budget.inflight), bytes_max);
+        let payer = Payer::of(&budget, &head.extensions);
+        let mut requests =
+            MessageReader::new(body, Encoding::of(&head.headers), payer.received(Use::Requests), bytes_max);
         let mut message = None;
         if method.kind() != Kind::Bidi {
             let only = requests.only().await;
             requests.take_body().drain_in_background(head.extensions.get());
             message = Some(framed(&only?)?);
         }
-        if method.class().policy().may_return_much {
-            let admission =
-                Admission { node: &shared.system, budget: &budget, remote: Remote::of(head.extensions.get()) };
-            admission.wait_for_response_room().await.inspect_err(|failure| shared.metrics.count_if_limited(failure))?;
-        }
         let mut headers = relayed_headers(head.headers.clone());
         origin.write(&mut headers)?;
         // A call from the JSON gateway has none.
         headers.insert(http::header::CONTENT_TYPE, crate::grpc::CONTENT_TYPE);
-        Ok(Self { shared: Arc::clone(shared), budget, method, head, headers, message, requests })
+        let call = Self { shared: Arc::clone(shared), budget, payer, method, head, headers, message, requests };
+        if method.class().policy().may_return_much {
+            let waited = call.admission().wait_for_response_room().await;
+            waited.inspect_err(|failure| shared.metrics.count_if_limited(failure))?;
+        }
+        Ok(call)
     }
 
     /// `None` if another member should be tried.
@@ -135,19 +174,42 @@ impl Forward {
         Request::from_parts(self.head, source)
     }
 
-    pub async fn relay(self, Accepted { member, response, connect }: Accepted) -> Response<Body> {
-        let Self { shared, budget, method, message, requests, .. } = self;
-        shared.metrics.forwarded.increment();
+    fn admission(&self) -> Admission<'_> {
+        let remote = Remote::of(self.head.extensions.get());
+        Admission { node: &self.shared.system, budget: &self.budget, payer: &self.payer, remote }
+    }
+
+    /// Receives a unary response. If that does not fit and the call only reads, waits for memory and sends it again.
+    async fn receive_unary(&mut self, member: MemberId, mut response: Response<Incoming>) -> Result<Bytes, Status> {
+        let request = self.message.as_deref().and_then(|message| message.get(PREFIX_BYTES..)).unwrap_or_default();
+        let only_reads = class_of(self.method, request).policy().may_return_much;
+        let began = Instant::now();
+        let mut reserved: Option<Charge> = None;
+        loop {
+            let bytes = match receive_if_it_fits(&self.payer, response, reserved.take(), only_reads).await? {
+                Ok(message) => return Ok(message),
+                Err(bytes) => bytes,
+            };
+            let waited = self.admission().wait_for_response_memory(bytes, began).await;
+            let (turn, charge) = waited.inspect_err(|failure| self.shared.metrics.count_if_limited(failure))?;
+            turn.finish(true);
+            reserved = Some(charge);
+            response = self.send(member).await?.ok_or_else(|| lost("the member no longer serves"))?.response;
+        }
+    }
+
+    pub async fn relay(mut self, Accepted { member, response, connect }: Accepted) -> Response<Body> {
+        self.shared.metrics.forwarded.increment();
         if let Some(failure) = Status::from_header_map(response.headers()) {
             return error_response(&failure);
         }
-        let data = response_data(response.map(|body| body.map_err(|error| lost(&error.to_string()))), lost);
-        if method.kind() == Kind::Unary {
-            return match data.try_collect::<Vec<Bytes>>().await {
-                Ok(chunks) => ok_response(Body::Unary(track_response(&budget, chunks.concat().into()))),
+        if self.method.kind() == Kind::Unary {
+            return match self.receive_unary(member, response).await {
+                Ok(message) => ok_response(Body::Unary(message)),
                 Err(failure) => error_response(&failure),
             };
         }
+        let Self { shared, payer, method, message, requests, .. } = self;
         // An invalid request resets the stream. The client gets the cause instead of the reset.
         let invalid = Arc::new(OnceLock::new());
         if message.is_none() {
@@ -156,11 +218,12 @@ impl Forward {
             // If the member is gone, the response fails.
             let _ = connect.send(requests.boxed());
         }
+        let received = Payer::internal(&payer.budget).received(Use::Requests);
         let responses =
-            messages(Reader::new(Source::local(data), Encoding::Gzip, Arc::clone(&budget.inflight), usize::MAX));
+            messages(MessageReader::new(Source::local(data(response)), Encoding::Gzip, received, usize::MAX));
         let items = stream::unfold(Some(responses), move |open| {
             let shared = Arc::clone(&shared);
-            let budget = Arc::clone(&budget);
+            let payer = payer.clone();
             let invalid = Arc::clone(&invalid);
             async move {
                 let mut responses = open?;
@@ -170,7 +233,10 @@ impl Forward {
                     () = shared.stopping.cancelled() => Some(Err(status(Error::Stopped))),
                 };
                 let item = match next {
-                    Some(Ok(message)) => StreamItem::Messages(track_response(&budget, message)),
+                    Some(Ok(message)) => payer.track_streamed(message, method == Method::Watch).map_or_else(
+                        || StreamItem::End(Err(Limit::ResponseBytes.stream_error())),
+                        StreamItem::Messages,
+                    ),
                     Some(Err(failure)) => {
                         StreamItem::End(Err(Limit::end_stream(invalid.get().cloned().unwrap_or(failure))))
                     }
@@ -180,6 +246,8 @@ impl Forward {
                 Some((item, open))
             }
         });
-        ok_response(Body::Stream(Box::pin(items)))
+        let mut response = ok_response(Body::Stream(Box::pin(items)));
+        response.extensions_mut().insert(ReadAhead(tunnels::STREAM_WINDOW_BYTES as usize));
+        response
     }
 }

@@ -43,10 +43,12 @@ const PING_INTERVAL: Duration = Duration::from_secs(1);
 const PING_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// What a slow client can leave unread in one call.
-const STREAM_WINDOW_BYTES: u32 = 256 << 10;
+pub(super) const STREAM_WINDOW_BYTES: u32 = 256 << 10;
 
-/// The largest that HTTP/2 allows, so that slow clients do not stall the others' calls.
-const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
+/// What all slow clients can leave unread in one tunnel. Their streams are reset well before they stall the others' calls.
+fn connection_window_bytes(node: &Node) -> u32 {
+    (node.budget().memory_bytes() / 8).min(i32::MAX as usize) as u32
+}
 
 pub(super) type Sender = SendRequest<UnsyncBoxBody<Bytes, Status>>;
 
@@ -195,7 +197,7 @@ async fn dial(node: &Node, member: MemberId) -> Result<Sender, Box<dyn Error + S
         .keep_alive_interval(PING_INTERVAL)
         .keep_alive_timeout(PING_TIMEOUT)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .initial_connection_window_size(connection_window_bytes(node))
         // No call is sent until the member's settings arrive. One that is still starting closes the tunnel instead.
         .initial_max_send_streams(0);
     let (sender, connection) = builder.handshake(stream).await?;

@@ -13,7 +13,7 @@ use crate::grpc::Rule;
 use crate::grpc::context::RequestContext;
 use crate::grpc::session::StreamEnd;
 use crate::request::class::Class;
-use crate::request::limits::{Limit, Slot};
+use crate::request::limits::{Limit, Load, take_call};
 use crate::request::status::{status, unknown};
 use bytes::Bytes;
 use pb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -24,6 +24,7 @@ use quorate_core::{
     Compare, CompareResult as Is, CompareTarget as Target, DeleteRange, KeyRange, LeaseId, Op, Rejection, Revision, Txn,
 };
 use quorate_endpoint::Backoff;
+use quorate_node::budget::Charge;
 use quorate_node::{Error, LocalKeyspace, WatchControl, WatchCreate, WatchMessage, WatchStream};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::KeyValue;
@@ -354,7 +355,7 @@ async fn wait_for_delete(ctx: &RequestContext, keys: [Bytes; 2], seen: i64) -> R
 struct CleanupGuard {
     keyspace: LocalKeyspace,
     target: Option<CleanupTarget>,
-    permit: Option<Slot>,
+    permit: Option<Charge>,
     tasks: TaskTracker,
     runtime: Handle,
     stopping: CancellationToken,
@@ -370,7 +371,7 @@ enum CleanupTarget {
 impl CleanupGuard {
     fn prepare(ctx: &RequestContext, session: &Session) -> Result<Self, Status> {
         // If this fails, a lease granted for the request simply expires.
-        let permit = ctx.budget.requests.take(Class::Coordination)?;
+        let permit = take_call(&ctx.budget, Class::Coordination, Load::Light)?;
         Ok(Self {
             // Cleanup runs with system privileges: the server put the key, and the client may since have lost access to
             // it.
@@ -427,7 +428,7 @@ struct CleanupTask {
     keyspace: LocalKeyspace,
     target: CleanupTarget,
     stopping: CancellationToken,
-    _permit: Option<Slot>,
+    _permit: Option<Charge>,
 }
 
 impl CleanupTask {

@@ -109,6 +109,8 @@ fn check_supported(request: RangeRequest) -> Result<RangeRequest, Status> {
 }
 
 impl ResponseStream for RangeResponses {
+    const WORKING_BYTES: usize = 4 << 20;
+
     fn session(&mut self) -> &mut Session {
         &mut self.session
     }

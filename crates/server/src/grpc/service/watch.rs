@@ -6,7 +6,8 @@ use crate::grpc::request_keys::RequestKeys;
 use crate::grpc::session::Session;
 use crate::grpc::stream::{Outbox, ResponseStream, body};
 use crate::grpc::{OVERHEAD_BYTES, convert, decode};
-use crate::request::limits::Limit;
+use crate::request::class::Class;
+use crate::request::limits::{Limit, Load, take_call};
 use crate::request::method::Method;
 use crate::request::status::status;
 use crate::telemetry::audit::outcome;
@@ -169,6 +170,9 @@ impl WatchResponses {
             ready(keyspace.check_read(&range).map_err(Error::Rejected))
         })
         .await?;
+        if let Some(seat) = &ctx.seat {
+            seat.leave(|| take_call(&ctx.budget, Class::Watch, Load::Heavy))?;
+        }
         self.session.ctx = ctx;
         Ok(())
     }

@@ -1,22 +1,20 @@
 //! Splits a client's byte stream into JSON values, enforcing size and time limits.
 
 use super::boundary::EndFinder;
-use crate::grpc::{Budget, OVERHEAD_BYTES, SharedState, read_timeout_error};
+use crate::grpc::{OVERHEAD_BYTES, SharedState, read_timeout_error};
 use crate::http as plain_http;
-use crate::request::limits::{Limit, Limiter, Reservation};
+use crate::request::limits::{Limit, Received};
 use crate::transport::{READ_TIMEOUT, RequestBody};
 use bytes::{Bytes, BytesMut};
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt, TryStreamExt};
-use http_body::Body as _;
 use http_body_util::BodyExt;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
-/// Values larger than this count toward `--max-inflight-bytes`.
-const SMALL_BYTES: usize = 16 << 10;
+/// More whitespace than this counts as the beginning of a value.
+const WHITESPACE_BYTES_MAX: usize = 2 << 10;
 
 /// How long to wait for the end of the body once its value has been read.
 const END_TIMEOUT: Duration = Duration::from_millis(50);
@@ -29,12 +27,9 @@ pub struct Input {
     buffer: BytesMut,
     end: EndFinder,
     bytes_max: usize,
-    /// The most that can arrive. This much is reserved while a large value is being read.
-    expected_bytes: usize,
     message_bytes_max: usize,
-    inflight: Arc<Limiter>,
-    /// The in-flight bytes of a large value that is being read or executed.
-    reservation: Option<Reservation<Arc<Limiter>>>,
+    /// The charge for the value that is being read or executed.
+    received: Received,
     /// The deadline for the rest of a partly received value.
     deadline: Option<Instant>,
 }
@@ -46,18 +41,15 @@ pub fn bytes_max(shared: &SharedState) -> usize {
 
 impl Input {
     /// Reads values from a request body.
-    pub fn of_body(shared: &SharedState, budget: &Budget, body: RequestBody) -> Self {
-        let length = body.size_hint().upper().and_then(|length| usize::try_from(length).ok());
-        let data = body.into_data_stream();
-        let input = Self::new(shared, budget, data.map_err(|error| Status::new(Code::Cancelled, error.to_string())));
-        let expected_bytes = length.map_or(input.bytes_max, |length| length.min(input.bytes_max));
-        Self { is_body: true, expected_bytes, ..input }
+    pub fn of_body(shared: &SharedState, received: Received, body: RequestBody) -> Self {
+        let data = body.into_data_stream().map_err(|error| Status::new(Code::Cancelled, error.to_string()));
+        Self { is_body: true, ..Self::new(shared, received, data) }
     }
 
     /// Reads values from a byte stream.
     pub fn new(
         shared: &SharedState,
-        budget: &Budget,
+        received: Received,
         source: impl Stream<Item = Result<Bytes, Status>> + Send + 'static,
     ) -> Self {
         Self {
@@ -67,10 +59,8 @@ impl Input {
             buffer: BytesMut::new(),
             end: EndFinder::default(),
             bytes_max: bytes_max(shared),
-            expected_bytes: bytes_max(shared),
             message_bytes_max: shared.request_bytes_max + OVERHEAD_BYTES,
-            inflight: Arc::clone(&budget.inflight),
-            reservation: None,
+            received,
             deadline: None,
         }
     }
@@ -91,10 +81,8 @@ impl Input {
     /// # Errors
     /// Fails if the value exceeds a size limit or arrives too slowly.
     pub async fn next(&mut self) -> Result<Option<BytesMut>, Status> {
-        if self.buffer.len() <= SMALL_BYTES {
-            // The previous value has been processed.
-            self.reservation = None;
-        }
+        // The previous value has been processed.
+        self.received.shrink_to(self.buffer.len());
         // Time between calls does not count against the client.
         self.deadline = None;
         loop {
@@ -103,12 +91,13 @@ impl Input {
             if let Some(length) = self.end.find(&self.buffer) {
                 return Ok(Some(self.take(length)));
             }
-            if self.deadline.is_none() && (self.end.started || self.reservation.is_some()) {
+            if self.deadline.is_none() && (self.end.started || self.buffer.len() > WHITESPACE_BYTES_MAX) {
                 self.deadline = Some(Instant::now() + READ_TIMEOUT);
             }
             let data = match self.deadline {
                 Some(deadline) => {
-                    tokio::time::timeout_at(deadline, self.source.next()).await.map_err(|_| read_timeout_error())?
+                    let rest = self.received.wait_for_rest(self.source.next());
+                    tokio::time::timeout_at(deadline, rest).await.map_err(|_| read_timeout_error())??
                 }
                 None => self.source.next().await,
             };
@@ -123,22 +112,20 @@ impl Input {
     /// Waits briefly for the end of the body, without which an HTTP/1.1 connection cannot be reused. With chunked
     /// encoding, the terminator often arrives separately.
     ///
-    /// Returns the reservation, shrunk to `message_bytes`, for the caller to hold while the request executes.
-    pub async fn end(mut self, message_bytes: usize) -> Option<Reservation<Arc<Limiter>>> {
-        if let Some(reservation) = &mut self.reservation {
-            reservation.shrink_to(message_bytes);
-        }
+    /// Returns the charge, shrunk to `message_bytes`, for the caller to hold while the request executes.
+    pub async fn end(mut self, message_bytes: usize) -> Received {
+        self.received.shrink_to(message_bytes);
         if self.is_body {
             let rest = async { while let Some(Ok(_)) = self.source.next().await {} };
             let _ = tokio::time::timeout(END_TIMEOUT, rest).await;
         }
-        self.reservation
+        self.received
     }
 
     /// Discards the rest of a rejected request.
     pub async fn drain(self) {
-        let Self { source, is_body, buffer, reservation, .. } = self;
-        drop((buffer, reservation));
+        let Self { source, is_body, buffer, received, .. } = self;
+        drop((buffer, received));
         if is_body {
             plain_http::drain(source).await;
         }
@@ -151,16 +138,18 @@ impl Input {
             let text = format!("grpc: received message larger than max ({} vs. {max})", length / 4 * 3);
             return Err(Limit::RequestBytes.annotate(Status::new(Code::ResourceExhausted, text)));
         }
-        if length > SMALL_BYTES && self.reservation.is_none() {
-            let reservation = Limiter::try_reserve(Arc::clone(&self.inflight), self.expected_bytes);
-            self.reservation = Some(reservation.ok_or_else(|| Limit::InflightBytes.rejection())?);
-        }
+        self.received.grow_to(length, false)?;
         self.buffer.extend_from_slice(data);
         Ok(())
     }
 
     fn take(&mut self, length: usize) -> BytesMut {
         self.end = EndFinder::default();
-        self.buffer.split_to(length)
+        let value = self.buffer.split_to(length);
+        if length > WHITESPACE_BYTES_MAX && self.buffer.len() < length {
+            // An idle stream must not keep the buffer of its largest value.
+            self.buffer = BytesMut::from(&self.buffer[..]);
+        }
+        value
     }
 }

@@ -22,13 +22,13 @@ mod websocket;
 
 pub use json_method::JsonMethod;
 
+use crate::auth::Credentials;
 use crate::auth::GATEWAY_HEADER;
-use crate::grpc::{self, Budget, SharedState, Source};
+use crate::grpc::{self, KeyspaceBudget, SharedState, Source};
 use crate::http as plain_http;
-use crate::request::class::Class;
-use crate::request::connection::Connection;
+use crate::request::connection::{Connection, Remote};
 use crate::request::headers::TIMEOUT_HEADER;
-use crate::request::limits::Slot;
+use crate::request::limits::{Payer, Received};
 use crate::request::method::Method as GrpcMethod;
 use crate::transport::{Body, RequestBody, StreamItem};
 use bytes::{Bytes, BytesMut};
@@ -38,6 +38,7 @@ use http_body_util::BodyExt;
 use input::Input;
 use prost_reflect::MessageDescriptor;
 use quorate_node::DEFAULT_KEYSPACE;
+use quorate_node::budget::{Charge, Use};
 use routes::Route;
 use std::sync::Arc;
 use std::time::Instant;
@@ -65,7 +66,7 @@ pub async fn serve(shared: &Arc<SharedState>, request: Request<RequestBody>) -> 
     let (mut head, body) = request.into_parts();
     match route(shared, &mut head) {
         Routed::Call(call) => {
-            let input = Input::of_body(shared, &call.budget, body);
+            let input = Input::of_body(shared, call.received(), body);
             call.respond(input).await
         }
         Routed::Response(response) => {
@@ -129,7 +130,9 @@ fn is_auth_enabled(shared: &SharedState, head: &request::Parts) -> bool {
 struct Call {
     shared: Arc<SharedState>,
     keyspace: String,
-    budget: Arc<Budget>,
+    budget: Arc<KeyspaceBudget>,
+    /// See [`grpc::is_anonymous`].
+    is_anonymous: bool,
     route: Route,
     metadata: HeaderMap,
     extensions: Extensions,
@@ -149,18 +152,44 @@ impl Call {
         let keyspace = grpc::selected_keyspace(&metadata, extensions.get());
         let keyspace = keyspace.unwrap_or_else(|| DEFAULT_KEYSPACE.to_owned());
         let budget = shared.budgets.of(&keyspace);
-        Ok(Self { shared: Arc::clone(shared), keyspace, budget, route, metadata, extensions, start: Instant::now() })
+        let is_anonymous = shared
+            .system
+            .in_keyspace(&keyspace)
+            .is_ok_and(|node| grpc::is_anonymous(&shared.tokens, &node, &Credentials::of(&metadata, None)));
+        Ok(Self {
+            shared: Arc::clone(shared),
+            keyspace,
+            budget,
+            is_anonymous,
+            route,
+            metadata,
+            extensions,
+            start: Instant::now(),
+        })
     }
 
-    fn take_slot(&self) -> Result<Slot, Status> {
-        let class = GrpcMethod::from_path(self.route.path).map_or(Class::Administration, GrpcMethod::class);
-        self.budget.requests.take(class).map_err(|failure| self.count_failure(failure))
+    fn take_slot(&self) -> Result<Charge, Status> {
+        let method = GrpcMethod::from_path(self.route.path).unwrap_or(GrpcMethod::Reflection);
+        grpc::take_slot(&self.budget, method, &self.extensions).map_err(|failure| self.count_failure(failure))
     }
 
-    /// Reads the first value of the request, and holds a slot meanwhile. After that, the gRPC call holds its own.
+    fn payer(&self) -> Payer {
+        Payer::of(&self.budget, &self.extensions)
+    }
+
+    fn received(&self) -> Received {
+        self.payer().received(if self.is_anonymous { Use::AnonymousRequests } else { Use::Requests })
+    }
+
+    /// Reads the first value of the request, and is charged meanwhile. After that, the gRPC call is.
     async fn read_first<T>(&self, read: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
-        let _slot = self.take_slot()?;
-        read.await.map_err(|failure| self.count_failure(failure))
+        let value = if self.is_anonymous {
+            grpc::Seat::take(&self.budget, Remote::of(self.extensions.get())).unless_evicted(read).await.flatten()
+        } else {
+            let _slot = self.take_slot()?;
+            read.await
+        };
+        value.map_err(|failure| self.count_failure(failure))
     }
 
     fn count_failure(&self, failure: Status) -> Status {
@@ -181,9 +210,9 @@ impl Call {
                 return reply::failure(&failure);
             }
         };
-        let _reservation = input.end(message.len()).await;
+        let _received = input.end(message.len()).await;
         let response_type = self.route.method.output();
-        let budget = Arc::clone(&self.budget);
+        let payer = self.payer();
         match self.call(Source::local(futures::stream::iter([Ok(message)]))).await {
             Ok(Body::Unary(message)) => {
                 let mut json = Vec::with_capacity(message.len() * 2);
@@ -193,7 +222,7 @@ impl Call {
                 drop(message);
                 // The request may have had effects, so the larger JSON is counted in place of the message but never
                 // rejected.
-                reply::success(Body::Full(grpc::track_response(&budget, json.into())))
+                reply::success(Body::Full(payer.track(json.into())))
             }
             // Unary methods produce no other kind of body.
             Ok(_) => reply::failure(&Status::internal("expected a unary response")),
@@ -209,7 +238,7 @@ impl Call {
 
     async fn stream(self, mut input: Input) -> Response<Body> {
         let response_type = self.route.method.output();
-        let budget = Arc::clone(&self.budget);
+        let payer = self.payer();
         let source = if self.route.method.is_client_streaming() {
             match self.requests(input).await {
                 Ok(source) => source,
@@ -227,9 +256,7 @@ impl Call {
         match self.call(source).await {
             // The first stream item determines the HTTP status.
             Ok(Body::Stream(mut messages)) => match messages.next().await {
-                Some(StreamItem::Messages(first)) => {
-                    reply::success(lines::body(budget, response_type, first, messages))
-                }
+                Some(StreamItem::Messages(first)) => reply::success(lines::body(payer, response_type, first, messages)),
                 Some(StreamItem::End(Ok(()))) | None => reply::no_messages(),
                 Some(StreamItem::End(Err(failure))) => reply::stream_failure(&failure),
             },

@@ -7,14 +7,14 @@ use super::routes::Route;
 use super::{Call, reply};
 use crate::grpc::SharedState;
 use crate::http::middleware::is_tls;
-use crate::request::limits::Slot;
-use crate::transport::{Body, CHUNK_BYTES, ConnectionPermit, SendProgress};
+use crate::transport::{Body, CHUNK_BYTES, ConnectionPermit};
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::stream::BoxStream;
 use futures::{SinkExt, Stream, StreamExt};
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, Version, header, request};
 use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
+use quorate_node::budget::Charge;
 use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
@@ -67,8 +67,8 @@ pub fn upgrade(shared: &Arc<SharedState>, route: Route, head: &mut request::Part
         Ok(call) => call,
         Err(failure) => return reply::failure(&failure),
     };
-    // The socket counts as a request even before its first message.
-    let permit = match call.take_slot() {
+    // The socket counts as a request even before its first message, but an anonymous one must not hold a user's.
+    let permit = match (!call.is_anonymous).then(|| call.take_slot()).transpose() {
         Ok(slot) => slot,
         Err(failure) => return reply::failure(&failure),
     };
@@ -92,12 +92,12 @@ fn token(protocols: &str) -> Option<&str> {
     protocols.strip_prefix(BEARER)?.trim_start().strip_prefix(',').map(str::trim)
 }
 
-/// One WebSocket. It closes when the response ends, the client closes or [stalls](SendProgress::stalled), or the server
+/// One WebSocket. It closes when the response ends, the client closes or stalls, or the server
 /// stops.
 struct Socket {
     shared: Arc<SharedState>,
     call: Call,
-    _permit: Slot,
+    _permit: Option<Charge>,
     /// Keeps the connection counted after the upgrade.
     _connection_permit: Option<Arc<ConnectionPermit>>,
 }
@@ -107,26 +107,26 @@ type Connection = WebSocketStream<TokioIo<Upgraded>>;
 impl Socket {
     async fn run(self, upgrade: OnUpgrade) {
         let Self { shared, call, _permit, _connection_permit } = self;
-        let progress = Arc::new(SendProgress::default());
+        let account = call.payer().account.unwrap_or_default();
         let serve = async {
             let Ok(upgraded) = upgrade.await else { return };
             let bytes_max = Some(input::bytes_max(&shared));
             let config = WebSocketConfig::default().read_buffer_size(READ_BUFFER_BYTES);
             let config = config.max_message_size(bytes_max).max_frame_size(bytes_max);
             let connection = WebSocketStream::from_raw_socket(TokioIo::new(upgraded), Role::Server, Some(config)).await;
-            relay(&shared, &progress, call, connection).await;
+            relay(&shared, call, connection).await;
         };
         tokio::select! {
             () = serve => {}
-            () = progress.stalled(|| shared.budgets.is_response_memory_low()) => {}
+            () = account.monitor(false) => {}
             () = shared.stopping.cancelled() => {}
         }
     }
 }
 
-async fn relay(shared: &SharedState, progress: &Arc<SendProgress>, call: Call, mut connection: Connection) {
+async fn relay(shared: &SharedState, call: Call, mut connection: Connection) {
     let (sender, body) = mpsc::channel(1);
-    let input = Input::new(shared, &call.budget, body_stream(body));
+    let input = Input::new(shared, call.received(), body_stream(body));
     let mut response = response_body(call, input);
     // A client message that the method has not consumed yet. Reading pauses while it is set.
     let mut pending: Option<Bytes> = None;
@@ -155,7 +155,7 @@ async fn relay(shared: &SharedState, progress: &Arc<SendProgress>, call: Call, m
             }
             chunk = response.next() => match chunk {
                 Some(chunk) => {
-                    if send(&mut connection, &progress.track(chunk), progress).await.is_err() {
+                    if send(&mut connection, &chunk).await.is_err() {
                         return;
                     }
                 }
@@ -191,8 +191,8 @@ fn response_body(call: Call, input: Input) -> BoxStream<'static, Bytes> {
         .boxed()
 }
 
-/// Sends each line as a message. Long lines are split into frames so that a stalled client can be detected.
-async fn send<I>(connection: &mut WebSocketStream<I>, chunk: &Bytes, progress: &SendProgress) -> Result<(), Error>
+/// Sends each line as a message. Long lines are split into frames so that the library copies little of them at a time.
+async fn send<I>(connection: &mut WebSocketStream<I>, chunk: &Bytes) -> Result<(), Error>
 where
     I: AsyncRead + AsyncWrite + Unpin,
 {
@@ -202,7 +202,6 @@ where
         while let Some(piece) = pieces.next() {
             let frame = Frame::message(chunk.slice_ref(piece), OpCode::Data(kind), pieces.peek().is_none());
             connection.feed(Message::Frame(frame)).await?;
-            progress.advance();
             kind = Data::Continue;
         }
     }
@@ -221,22 +220,17 @@ mod tests {
         assert_eq!(token("other, abc"), None);
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn long_lines_arrive_intact_and_a_stalled_client_is_detected() {
+    #[tokio::test]
+    async fn long_lines_arrive_intact() {
         let (server, client) = tokio::io::duplex(CHUNK_BYTES);
         let mut server = WebSocketStream::from_raw_socket(server, Role::Server, None).await;
         let mut client = WebSocketStream::from_raw_socket(client, Role::Client, None).await;
-        let progress = Arc::new(SendProgress::default());
         let lines = ["x".repeat(10 * CHUNK_BYTES + 1), "short".to_owned()];
-        let chunk = progress.track(format!("{}\n\n{}\n", lines[0], lines[1]).into());
+        let chunk = format!("{}\n\n{}\n", lines[0], lines[1]).into();
         let receive =
             async { [client.next().await, client.next().await].map(|line| line.unwrap().unwrap().to_string()) };
-        let (sent, received) = tokio::join!(send(&mut server, &chunk, &progress), receive);
+        let (sent, received) = tokio::join!(send(&mut server, &chunk), receive);
         sent.unwrap();
         assert!(received == lines, "{:?}", received.map(|line| line.len()));
-        tokio::select! {
-            outcome = send(&mut server, &chunk, &progress) => panic!("{outcome:?}"),
-            () = progress.stalled(|| true) => {}
-        }
     }
 }

@@ -6,7 +6,7 @@ mod tls;
 
 use crate::grpc::SharedState;
 use crate::os::filesystem;
-use crate::request::limits::{Limit, Limiter, Slots};
+use crate::request::limits::{Limit, open_calls};
 use crate::request::method::Method;
 use crate::telemetry::audit::AuditLog;
 use crate::telemetry::close::CloseCounters;
@@ -16,6 +16,7 @@ use crate::transport::tls::Security;
 use crate::version;
 use quorate_core::AlarmKind;
 use quorate_node::Node;
+use quorate_node::budget::{Budget, Use};
 use quorate_node::metrics::Scrape;
 use quorate_node::stages::Stage;
 use std::sync::atomic::Ordering::Relaxed;
@@ -38,11 +39,11 @@ pub fn render_starting(security: &Security) -> String {
 }
 
 /// Renders the metrics of a gRPC proxy.
-pub fn render_proxy(metrics: &ProxyMetrics, requests: &Slots, inflight: &Limiter) -> String {
+pub fn render_proxy(metrics: &ProxyMetrics, budget: &Budget) -> String {
     let mut out = Scrape::default();
     handled(&mut out, |method| &metrics.handled[method as usize]);
     closes(&mut out, &metrics.closes);
-    in_flight(&mut out, requests, inflight);
+    in_flight(&mut out, budget);
     with_process(out)
 }
 
@@ -247,8 +248,12 @@ fn clients(out: &mut Scrape, shared: &SharedState) {
     let open = metrics.connections_accepted.get().saturating_sub(metrics.connections_closed.get());
     out.gauge("quorate_connections_open", "Open client connections.", open);
     closes(out, &metrics.closes);
-    in_flight(out, &total.requests, &total.inflight);
-    out.gauge("quorate_answers_bytes", "Bytes of large responses waiting to be sent.", total.response_bytes.used());
+    in_flight(out, total);
+    let response_bytes = total.used(Use::Responses) + total.used(Use::SmallResponses);
+    out.gauge("quorate_answers_bytes", "Bytes of large responses waiting to be sent.", response_bytes);
+    let (charged_bytes, budget_bytes) = total.charged_bytes();
+    out.gauge("quorate_memory_charged_bytes", "Memory held for clients and jobs.", charged_bytes);
+    out.gauge("quorate_memory_budget_bytes", "The most memory that clients and jobs may hold.", budget_bytes);
 }
 
 fn closes(out: &mut Scrape, closes: &CloseCounters) {
@@ -259,9 +264,10 @@ fn closes(out: &mut Scrape, closes: &CloseCounters) {
     }
 }
 
-fn in_flight(out: &mut Scrape, requests: &Slots, inflight: &Limiter) {
-    out.gauge("quorate_requests_open", "Requests and streams in flight.", requests.used());
-    out.gauge("quorate_requests_bytes", "Request bytes in flight.", inflight.used());
+fn in_flight(out: &mut Scrape, budget: &Budget) {
+    out.gauge("quorate_requests_open", "Requests and streams in flight.", open_calls(budget));
+    let request_bytes = budget.used(Use::Requests) + budget.used(Use::AnonymousRequests);
+    out.gauge("quorate_requests_bytes", "Request bytes in flight.", request_bytes);
 }
 
 fn audit(out: &mut Scrape, log: &AuditLog) {

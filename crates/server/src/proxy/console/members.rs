@@ -7,7 +7,7 @@ use crate::grpc::relay::response_data;
 use crate::grpc::{Encoding, KEYSPACE_HEADER, MessageReader, Source};
 use crate::http::JsonMethod;
 use crate::request::headers::{REQUIRES_LEADER_HEADER, TOKEN_HEADER};
-use crate::request::limits::Limiter;
+use crate::request::limits::Payer;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::join_all;
@@ -16,6 +16,7 @@ use http::{HeaderMap, HeaderValue, Request, Uri, header};
 use http_body_util::Full;
 use parking_lot::Mutex;
 use quorate_client::{Client, ConnectOptions, Error, Lane};
+use quorate_node::budget::{Budget, Use};
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -46,7 +47,7 @@ pub struct Members {
     user: Option<(String, Client)>,
     /// The most recently used comes first.
     upstreams: Mutex<VecDeque<Arc<Upstream>>>,
-    inflight: Arc<Limiter>,
+    budget: Budget,
 }
 
 /// The connections for one keyspace. Its client checks that each server honours the selection.
@@ -76,7 +77,7 @@ impl Members {
             keyspace,
             user,
             upstreams: Mutex::default(),
-            inflight: Arc::new(Limiter::new(RESPONSE_BYTES_MAX)),
+            budget: Budget::new(None).with_cap(Use::Requests, RESPONSE_BYTES_MAX),
         };
         members.upstream(&members.keyspace).await?;
         Ok(members)
@@ -106,7 +107,7 @@ impl Members {
         let upstream = self.upstream(keyspace.as_deref().unwrap_or_default()).await?;
         let call = Call {
             upstream: &upstream,
-            inflight: &self.inflight,
+            budget: &self.budget,
             method,
             needs_leader: headers.contains_key("grpc-metadata-hasleader"),
             frame,
@@ -148,7 +149,7 @@ impl Members {
 /// A call that can be sent more than once.
 struct Call<'a> {
     upstream: &'a Arc<Upstream>,
-    inflight: &'a Arc<Limiter>,
+    budget: &'a Budget,
     method: &'a JsonMethod,
     needs_leader: bool,
     frame: Bytes,
@@ -159,7 +160,12 @@ impl Call<'_> {
         let upstream = Arc::clone(self.upstream);
         let response = upstream.client.forward(&upstream.lane, || Some(self.request(token.clone()))).await?;
         let source = Source::local(response_data(response, lost));
-        let mut reader = MessageReader::new(source, Encoding::Gzip, Arc::clone(self.inflight), RESPONSE_BYTES_MAX);
+        let mut reader = MessageReader::new(
+            source,
+            Encoding::Gzip,
+            Payer::internal(self.budget).received(Use::Requests),
+            RESPONSE_BYTES_MAX,
+        );
         let first = reader.next().await?.ok_or_else(|| lost("the response is empty"))?;
         if !self.method.is_streaming() {
             // The status follows the message.

@@ -114,7 +114,7 @@ async fn serve_connection(accepted: Accepted, router: Router) {
         remote: Remote::Tcp(from),
         common_name: None,
         closes: &CloseCounters::default(),
-        progress: &Arc::default(),
+        account: &Arc::default(),
     };
     transport.serve(Box::new(stream), Dispatcher(router), std::future::pending()).await;
 }

@@ -1,13 +1,17 @@
-//! The limits on requests, and the counters and queues that enforce them. They are independent of the protocol.
+//! The limits on requests, and how calls are charged to the [budget](quorate_node::budget) or wait for room. They are
+//! independent of the protocol.
 
-mod limiter;
+mod account;
+mod calls;
+mod payer;
 mod queue;
-mod slots;
 
-pub use limiter::{Limiter, Reservation};
+pub use account::{Account, Direction, Hold, OpenStream};
+pub use calls::{Load, connections_max, open_calls, take_call, with_call_caps};
+pub use payer::{Payer, Received, SMALL_RESPONSE_BYTES_MAX};
 pub use queue::{Place, Queue, Refusal};
-pub use slots::{Slot, Slots};
 
+use quorate_node::budget::Shortage;
 use tonic::Status;
 use tonic::metadata::MetadataValue;
 
@@ -53,11 +57,13 @@ pub enum Limit {
     WatchersPerStream,
     /// Writes beyond what the member can finish soon. It adapts by itself, so it has no flag.
     Backlog,
+    /// The memory for clients.
+    Memory,
 }
 
 impl Limit {
     /// All limits, in discriminant order.
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 14] = [
         Self::Requests,
         Self::InflightBytes,
         Self::ResponseBytes,
@@ -71,6 +77,7 @@ impl Limit {
         Self::Watchers,
         Self::WatchersPerStream,
         Self::Backlog,
+        Self::Memory,
     ];
 
     /// The flag that sets this limit, or the name of [`Self::Backlog`].
@@ -89,6 +96,7 @@ impl Limit {
             Self::Watchers => "max-watchers",
             Self::WatchersPerStream => "max-watchers-per-stream",
             Self::Backlog => "backlog",
+            Self::Memory => "memory-mib",
         }
     }
 
@@ -102,9 +110,15 @@ impl Limit {
     pub const fn fills_without_leader(self) -> bool {
         match self {
             Self::Requests | Self::InflightBytes | Self::ProposalBytes | Self::Waiting | Self::Backlog => true,
+            Self::Memory => true,
             Self::ResponseBytes | Self::Leases | Self::RequestBytes | Self::TxnOps | Self::Heavy => false,
             Self::LoginQueue | Self::Watchers | Self::WatchersPerStream => false,
         }
+    }
+
+    /// The limit that has refused a charge whose cap is this one.
+    pub fn or_memory(self, shortage: Shortage) -> Self {
+        if shortage == Shortage::Memory { Self::Memory } else { self }
     }
 
     /// Whether `failure` is this limit's [rejection](Self::rejection), after which a later attempt may succeed.

@@ -1,7 +1,7 @@
 //! A queue in which calls wait for a place, in [turns] between their connections.
 //!
 //! It rejects calls only under lasting [pressure], beginning with those of the connection that has the most waiting.
-//! Each waiting call holds a [slot](super::Slots), which limits the queue's length.
+//! Each waiting call has been [charged](super::take_call), which limits the queue's length.
 
 mod pressure;
 #[cfg(test)]

@@ -1,0 +1,107 @@
+//! Sets the caps on calls, and charges each open call. Other calls cannot use up the allowances for renewals, watches,
+//! probes and remedies.
+
+use super::Limit;
+use super::account::CONNECTION_BYTES;
+use crate::request::class::Class;
+use quorate_node::budget::{Budget, Charge, Shortage, Use};
+use tonic::Status;
+
+/// Each allowance is this part of the limit on calls, and at least [`ALLOWANCE_MIN`] calls.
+const ALLOWANCE_DIVISOR: usize = 16;
+const ALLOWANCE_MIN: usize = 16;
+const ALLOWANCES: [Use; 4] = [Use::Renewals, Use::Watches, Use::Probes, Use::Remedies];
+
+/// An allowance is not refused for lack of memory, so it has at most one call for this much of it.
+const MEMORY_PER_ALLOWED_CALL: usize = 2 << 20;
+
+/// Caps the open calls, and the bytes of their requests.
+pub fn with_call_caps(budget: Budget, calls_max: usize, request_bytes_max: usize) -> Budget {
+    let memory_bytes = budget.memory_bytes();
+    let allowance = (calls_max / ALLOWANCE_DIVISOR).min(memory_bytes / MEMORY_PER_ALLOWED_CALL).max(ALLOWANCE_MIN);
+    ALLOWANCES
+        .into_iter()
+        .fold(budget, |budget, purpose| budget.with_cap(purpose, allowance))
+        .with_cap(Use::Calls, calls_max)
+        .with_cap(Use::Requests, request_bytes_max)
+        .with_cap(Use::AnonymousCalls, 4 * allowance)
+        .with_cap(Use::AnonymousRequests, request_bytes_max / 8)
+        .with_cap(Use::Logins, memory_bytes / (256 << 10))
+}
+
+/// Lowers `--max-connections`, so that idle connections take at most an eighth of the memory.
+pub fn connections_max(configured: usize, memory_bytes: Option<u64>) -> usize {
+    let fitting = memory_bytes.and_then(|bytes| usize::try_from(bytes / 8 / CONNECTION_BYTES as u64).ok());
+    configured.min(fitting.unwrap_or(usize::MAX))
+}
+
+/// The number of open calls.
+pub fn open_calls(budget: &Budget) -> usize {
+    let others = [Use::Calls, Use::AnonymousCalls, Use::Logins];
+    ALLOWANCES.into_iter().chain(others).map(|purpose| budget.used(purpose)).sum()
+}
+
+/// How much a call's connection has open already.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Load {
+    Light,
+    /// The call leaves the last of the memory to other connections.
+    Heavy,
+    /// The connection has used up its part of the calls.
+    Excessive,
+}
+
+/// Counts a call, in the allowance of its class if there is no other room.
+///
+/// # Errors
+/// There is no room in either. A renewal, watch or probe then gets `Unavailable`, so that clients keep their watches and
+/// locks and try again.
+pub fn take_call(budget: &Budget, class: Class, load: Load) -> Result<Charge, Status> {
+    let call = budget.empty(Use::Calls);
+    let charged =
+        if load == Load::Excessive { Err(Shortage::Cap) } else { call.try_add_sparing(1, load == Load::Heavy) };
+    let Err(shortage) = charged else { return Ok(call) };
+    let limit = Limit::Requests.or_memory(shortage);
+    let allowance = class.policy().allowance.ok_or_else(|| limit.rejection())?;
+    let failure = |_| if allowance == Use::Remedies { limit.rejection() } else { limit.stream_error() };
+    budget.try_charge(allowance, 1).map_err(failure)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tonic::Code;
+
+    fn fill(budget: &Budget, class: Class, load: Load) -> Vec<Charge> {
+        std::iter::from_fn(|| take_call(budget, class, load).ok()).collect()
+    }
+
+    #[test]
+    fn no_class_can_use_up_the_allowance_of_another() {
+        let budget = with_call_caps(Budget::new(None), 320, 0);
+        let mut held = Vec::new();
+        for (class, count, code) in [
+            (Class::Write, 320, Code::ResourceExhausted),
+            (Class::Read, 0, Code::ResourceExhausted),
+            (Class::Watch, 20, Code::Unavailable),
+            (Class::Probe, 20, Code::Unavailable),
+            (Class::Renewal, 20, Code::Unavailable),
+            (Class::Administration, 20, Code::ResourceExhausted),
+        ] {
+            let taken = fill(&budget, class, Load::Light);
+            let failure = take_call(&budget, class, Load::Light).unwrap_err();
+            assert_eq!((taken.len(), failure.code()), (count, code), "{class:?}");
+            held.extend(taken);
+        }
+        assert_eq!(open_calls(&budget), held.len());
+    }
+
+    #[test]
+    fn calls_shrink_with_the_memory_and_a_heavy_connection_leaves_some() {
+        let budget = with_call_caps(Budget::new(Some(128 << 20)), 65_536, 0);
+        let held = [Load::Heavy, Load::Light].map(|load| fill(&budget, Class::Read, load));
+        assert_eq!(held.each_ref().map(Vec::len), [2867, 409]);
+        assert!(Limit::Memory.has_rejected(&take_call(&budget, Class::Read, Load::Light).unwrap_err()));
+        assert_eq!(fill(&budget, Class::Renewal, Load::Light).len(), 64);
+    }
+}
