@@ -22,6 +22,8 @@ const ESTIMATED_ENTRIES_MAX: u64 = 1 << 20;
 const SHARDS: usize = 8;
 /// The most that records which have never been read may fill.
 const UNREAD_BYTES_MAX: u64 = 4 << 20;
+/// How much smaller than its initial size the cache can be made.
+const SHRINK_FACTOR_MAX: u64 = 64;
 
 /// The number of an [`Owner`], and one of its records.
 type Key = (u64, Rev);
@@ -33,6 +35,7 @@ type Hasher = BuildHasherDefault<DefaultHasher>;
 #[doc(hidden)]
 pub struct SharedCache {
     records: Cache<Key, Arc<Entry>, ByteWeighter, Hasher>,
+    bytes_max: u64,
     /// Up to this size, the cache takes every new record.
     unread_bytes_max: u64,
     owners: AtomicU64,
@@ -86,10 +89,25 @@ impl SharedCache {
             .expect("both capacities are set");
         Arc::new(Self {
             records: Cache::with_options(options, ByteWeighter, Hasher::default(), DefaultLifecycle::default()),
+            bytes_max,
             unread_bytes_max: UNREAD_BYTES_MAX.min(bytes_max / 8),
             owners: AtomicU64::new(0),
             orphaned_bytes: AtomicU64::new(0),
         })
+    }
+
+    /// Evicts records until they take at most `bytes`, and keeps to that. It never grows beyond its initial size.
+    pub fn limit_to(&self, bytes: u64) {
+        // The cache scales its proportions from the previous capacity, and would lose them at a tiny one.
+        let bytes = bytes.max(self.bytes_max / SHRINK_FACTOR_MAX).min(self.bytes_max);
+        if bytes != self.records.capacity() {
+            self.records.set_capacity(bytes);
+        }
+    }
+
+    /// The memory of the cached records.
+    pub fn bytes(&self) -> u64 {
+        self.records.weight()
     }
 }
 
@@ -248,6 +266,21 @@ mod tests {
         drop(busy);
         assert_eq!(shared.records.weight(), idle.bytes());
         assert!(idle.get(put(1, None).rev).is_some());
+    }
+
+    #[test]
+    fn a_limit_evicts_records_and_the_cache_fills_again_without_it() {
+        let shared = SharedCache::new(1 << 20);
+        let cache = RecordCache::new(shared.clone());
+        let fill = || (1..20_000).for_each(|main| cache.insert(put(main, None)));
+        fill();
+        shared.limit_to(0);
+        assert!(shared.bytes() <= 1 << 14);
+        fill();
+        assert!(shared.bytes() <= 1 << 14);
+        shared.limit_to(u64::MAX);
+        fill();
+        assert!((3 << 18..=1 << 20).contains(&shared.bytes()));
     }
 
     #[test]

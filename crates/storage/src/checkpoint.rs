@@ -4,12 +4,15 @@
 //! the limit also writes checkpoint rows, which slows apply and, through it, the clients. The tombstones of a bulk
 //! delete are exempt, and are left to [`Store::deferred_checkpoint_step`].
 //!
+//! A key with a very long history holds the checkpoint back beyond that limit: see [`crate::partial_rows`].
+//!
 //! Dirty keys are written in rounds, oldest change first, and each round advances the checkpoint. Rounds are large and
 //! sorted by key, so that rows that share a page are written together.
 
 use crate::engine::{Batch, stored_name, stored_order};
-use crate::index::{KeyQueue, RowUpdate};
+use crate::index::{KeyQueue, RowContent, RowUpdate};
 use crate::maintenance::Persistence;
+use crate::partial_rows::fit_row;
 use crate::rows::{self, TableDigest};
 use crate::store::Generation;
 use crate::{Progress, Result, Store, StoreConfig};
@@ -19,8 +22,11 @@ use std::collections::VecDeque;
 use std::ops::ControlFlow;
 use std::sync::atomic::Ordering;
 
-/// Limit on the bytes of rows per step. A row holds all versions of its key, so it can be large.
-const BYTES_PER_STEP: usize = 8 << 20;
+/// Limits on the bytes of rows per step, which are otherwise a quarter of the write buffer.
+const STEP_BYTES_MIN: usize = 1 << 20;
+const STEP_BYTES_MAX: usize = 8 << 20;
+/// The queued keys may take as much memory as the write buffer, or the index divided by this if that is more.
+const INDEX_BYTES_PER_QUEUED_BYTE: u64 = 8;
 /// Dirty keys sampled to estimate the cost of a checkpoint.
 const SAMPLE_KEYS: usize = 1000;
 /// An early checkpoint may write at most this many versions per record of lag that it removes.
@@ -41,11 +47,11 @@ pub(crate) struct Round {
 
 impl Round {
     /// Copies the keys for one step.
-    fn next_keys(&self, keys_max: usize) -> Vec<Box<[u8]>> {
+    fn next_keys(&self, keys_max: usize, bytes_max: usize) -> Vec<Box<[u8]>> {
         let mut keys = Vec::new();
         let mut bytes = 0;
         self.keys.peek(|key| {
-            if keys.len() == keys_max || bytes >= BYTES_PER_STEP {
+            if keys.len() == keys_max || bytes >= bytes_max {
                 return ControlFlow::Break(());
             }
             bytes += key.len();
@@ -169,18 +175,29 @@ impl Store {
         let mut batch = Batch::reclaiming();
         let mut written = Vec::new();
         let mut replaced = Vec::new();
-        let keys = round.next_keys(keys_max);
+        let bytes_max = (self.config.tail_bytes_max / 4).clamp(STEP_BYTES_MIN, STEP_BYTES_MAX);
+        let keys = round.next_keys(keys_max, bytes_max);
+        let mut partial_rows = persistence.partial_rows.clone();
+        let required = state.checkpoint.max(partial_rows.required());
         // Otherwise a deleted key would get a row now, and lose it right after the compaction.
         if state.compaction.done < persistence.compaction_target {
             generation.index.prune(keys.iter().map(AsRef::as_ref), persistence.compaction_target);
         }
         generation.index.visit_row_updates(&keys, state.revision, |key, update| {
-            if batch.bytes() >= BYTES_PER_STEP {
+            if batch.bytes() >= bytes_max {
                 return ControlFlow::Break(());
             }
-            written.push(match update {
-                Some(update) => write_row(generation, key, update, &mut state.index, &mut batch, &mut replaced),
-                None => true,
+            let Some(RowUpdate { had_row, versions }) = update else {
+                written.push(RowContent::Whole);
+                return ControlFlow::Continue(());
+            };
+            let (versions, complete_through) = fit_row(versions, self.config.row_versions_max, required);
+            write_row(generation, key, RowUpdate { had_row, versions }, &mut state.index, &mut batch, &mut replaced);
+            partial_rows.record(key, complete_through);
+            written.push(match (versions, complete_through) {
+                ([], _) => RowContent::Absent,
+                (_, Some(_)) => RowContent::Partial,
+                (_, None) => RowContent::Whole,
             });
             ControlFlow::Continue(())
         });
@@ -190,17 +207,27 @@ impl Store {
         }
         left -= written.len();
         if left == 0 {
-            state.checkpoint = through;
+            state.checkpoint = partial_rows.limit(through);
         }
-        if batch.is_empty() && state == persistence.state {
-            self.finish_step(persistence, generation, &keys, &written);
-            return Ok(self.progress(persistence, generation));
+        if !batch.is_empty() || state != persistence.state {
+            self.write(persistence, batch, state)?;
         }
-        self.write(persistence, batch, state)?;
+        persistence.partial_rows = partial_rows;
         self.finish_step(persistence, generation, &keys, &written);
-        persistence.lag.advance(persistence.state.checkpoint);
+        if left == 0 {
+            // Even if a partial row holds the checkpoint back, because further rounds could not change that.
+            persistence.lag.advance(through);
+        }
         self.publish_lag(persistence);
         Ok(self.progress(persistence, generation))
+    }
+
+    /// Brings the checkpoint up to the engine's revision. A revision without records counts as corruption above the
+    /// checkpoint, so the gap that a jump leaves must end up below it.
+    pub(crate) fn checkpoint_before_jump(&self, persistence: &mut Persistence, generation: &Generation) -> Result<()> {
+        persistence.partial_rows.require(persistence.state.revision);
+        while self.checkpoint_locked(persistence, generation, KEYS_PER_STEP)? == Progress::Working {}
+        Ok(())
     }
 
     /// Publishes the lag for [`Store::metrics`], which must not wait for the `persistence` lock.
@@ -209,26 +236,27 @@ impl Store {
     }
 
     /// Takes dirty keys up to half the record limit, so that two consecutive rounds stay within the limit.
-    fn start_round(&self, persistence: &Persistence, generation: &Generation) -> Round {
+    fn start_round(&self, persistence: &mut Persistence, generation: &Generation) -> Round {
         let upto = persistence.state.revision;
         let max = LagLimit::of(&self.config, generation.index.stats().total_keys).half().records;
         let max = if rarely!(SmallPortion) { 1 } else { max };
         let with_unpruned = !rarely!(LooseKeysLater);
-        let (keys, through) = generation.index.take_dirty(upto, max, with_unpruned);
+        let (mut keys, through) = generation.index.take_dirty(upto, max, with_unpruned);
+        persistence.partial_rows.take_due().for_each(|key| keys.push(0, key));
         // Sorting also removes duplicates. A key may have been in two queues, but the table digest must count its row
         // only once.
         let cipher = self.engine.cipher();
         Round { keys: keys.into_sorted(|key| cipher.map_or(0, |cipher| stored_order(cipher, key))), through }
     }
 
-    /// Marks the round's first keys as checkpointed at the engine's revision. `written` has a flag for each of `keys`
-    /// that the step got to, for whether the key now has a row.
+    /// Marks the round's first keys as checkpointed at the engine's revision. `written` has an item for each of
+    /// `keys` that the step got to.
     fn finish_step(
         &self,
         persistence: &mut Persistence,
         generation: &Generation,
         keys: &[Box<[u8]>],
-        written: &[bool],
+        written: &[RowContent],
     ) {
         let Some(round) = &mut persistence.round else { return };
         for _ in written {
@@ -243,7 +271,9 @@ impl Store {
     }
 
     fn progress(&self, persistence: &Persistence, generation: &Generation) -> Progress {
-        let more = persistence.round.is_some() || generation.index.has_dirty(persistence.state.revision);
+        let more = persistence.round.is_some()
+            || persistence.partial_rows.has_due()
+            || generation.index.has_dirty(persistence.state.revision);
         if more { Progress::Working } else { Progress::Idle }
     }
 
@@ -263,7 +293,14 @@ impl Store {
         let share = (index.dirty_keys as usize).div_ceil(max.write_backs_left(&persistence.lag).max(1));
         let share = share.clamp(records, records.next_multiple_of(KEYS_PER_STEP));
         let mut left = if max.half().is_exceeded_by(&persistence.lag) { share } else { 0 };
-        while left > 0 || max.is_exceeded_by(&persistence.lag) {
+        let queued_bytes_max = (index.bytes / INDEX_BYTES_PER_QUEUED_BYTE).max(self.config.tail_bytes_max as u64);
+        // Long keys fill the memory long before their records reach the limit.
+        let has_too_many_keys = |persistence: &Persistence| {
+            let taken_bytes = persistence.round.as_ref().map_or(0, |round| round.keys.bytes());
+            let queued_bytes = generation.index.stats().dirty_bytes + taken_bytes as u64;
+            persistence.lag.bulk_records == 0 && queued_bytes > queued_bytes_max
+        };
+        while left > 0 || max.is_exceeded_by(&persistence.lag) || has_too_many_keys(persistence) {
             let keys = if left > 0 { left.min(KEYS_PER_STEP) } else { KEYS_PER_STEP };
             if self.checkpoint_locked(persistence, generation, keys)? == Progress::Idle {
                 break;
@@ -275,8 +312,8 @@ impl Store {
     }
 }
 
-/// Adds one key's row to `batch` and `digest`, and returns whether the key will have a row. An existing row is added to
-/// `replaced`, and the caller must subtract it from the digest.
+/// Adds one key's row to `batch` and `digest`. An existing row is added to `replaced`, and the caller must subtract it
+/// from the digest.
 fn write_row(
     generation: &Generation,
     key: &[u8],
@@ -284,16 +321,14 @@ fn write_row(
     digest: &mut TableDigest,
     batch: &mut Batch,
     replaced: &mut Vec<Vec<u8>>,
-) -> bool {
+) {
     let row_key = generation.keys.index(&stored_name(generation.engine.as_ref(), key));
     if had_row {
         replaced.push(row_key.clone());
     }
-    let has_row = !versions.is_empty();
-    if has_row {
+    if !versions.is_empty() {
         digest.add(rows::put(batch, &row_key, &rows::encode_history(versions)));
     } else if had_row {
         batch.delete(row_key);
     }
-    has_row
 }

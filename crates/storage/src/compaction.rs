@@ -33,7 +33,8 @@ const PAGE_BYTES: usize = 4096;
 const READ_BYTES_MAX: usize = 16 << 20;
 /// Steps that a sweep may search for, so that space is freed soon even in a very long history.
 const SEARCH_STEPS_MAX: usize = 128;
-/// Records that a sweep may collect, at 16 bytes each.
+/// Records that a sweep may collect, at 16 bytes each. Between these, it takes as much memory as the write buffer.
+const GARBAGE_MIN: usize = 1 << 16;
 const GARBAGE_MAX: usize = 1 << 21;
 
 /// Compacts a range of the records: first searches it for garbage, and then deletes that.
@@ -45,6 +46,7 @@ pub(crate) struct Sweep {
     next: Rev,
     /// The records to delete. Sorted once the search is complete.
     garbage: Vec<Rev>,
+    garbage_max: usize,
     /// The number of tombstones read.
     tombstones: usize,
     phase: Phase,
@@ -63,7 +65,7 @@ enum Phase {
 }
 
 impl Sweep {
-    fn new(compaction: CompactionState, target: Revision) -> Self {
+    fn new(compaction: CompactionState, target: Revision, bytes_max: usize) -> Self {
         // Start at `done`, not after it: the previous compaction kept the tombstones at exactly that revision.
         let next = if compaction.target == target { compaction.next } else { Rev::new(compaction.done, 0) };
         Self {
@@ -71,6 +73,7 @@ impl Sweep {
             start: next.main,
             next,
             garbage: Vec::new(),
+            garbage_max: (bytes_max / size_of::<Rev>()).clamp(GARBAGE_MIN, GARBAGE_MAX),
             tombstones: 0,
             phase: Phase::Searching { steps: 0 },
         }
@@ -83,7 +86,7 @@ impl Sweep {
         let mut records = 0;
         let mut bytes = 0;
         let mut is_last = false;
-        while records < records_max && bytes < READ_BYTES_MAX && self.garbage.len() < GARBAGE_MAX && !is_last {
+        while records < records_max && bytes < READ_BYTES_MAX && self.garbage.len() < self.garbage_max && !is_last {
             let chunk = generation.read_engine_chunk(self.next, self.target, RawRecord::decode)?;
             is_last = chunk.is_empty();
             let chunk = &chunk[..chunk.len().min(records_max - records)];
@@ -107,7 +110,7 @@ impl Sweep {
             keys.dedup();
             generation.index.prune(keys, self.target);
         }
-        self.phase = if is_last || steps + 1 >= SEARCH_STEPS_MAX || self.garbage.len() >= GARBAGE_MAX {
+        self.phase = if is_last || steps + 1 >= SEARCH_STEPS_MAX || self.garbage.len() >= self.garbage_max {
             self.garbage.sort_unstable();
             // A record that was subtracted from the ledger twice could free a dictionary that others need.
             self.garbage.dedup();
@@ -171,6 +174,7 @@ impl Store {
             return Ok(Progress::Working);
         }
         persistence.compaction_target = target;
+        persistence.partial_rows.require(target);
         // INVARIANT(compaction-behind-checkpoint): every record above the checkpoint exists. Removing a tombstone that
         // the checkpoint lacks would resurrect its key at the next startup.
         if persistence.state.checkpoint < target {
@@ -193,7 +197,8 @@ impl Store {
     ) -> Result<Progress> {
         let mut state = persistence.state.clone();
         // The sweep stays in `persistence` throughout, so that a step that fails can be repeated.
-        let sweep = persistence.sweep.get_or_insert_with(|| Sweep::new(state.compaction, target));
+        let sweep =
+            persistence.sweep.get_or_insert_with(|| Sweep::new(state.compaction, target, self.config.tail_bytes_max));
         sweep.search(generation, records_max.saturating_mul(READS_PER_RECORD).min(READS_MAX))?;
         let Phase::Deleting { deleted, is_last } = sweep.phase else {
             self.publish_compaction(persistence);

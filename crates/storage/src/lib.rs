@@ -30,6 +30,7 @@ mod keys;
 mod low_priority;
 mod maintenance;
 mod open;
+mod partial_rows;
 mod receipts;
 mod rows;
 mod snapshot;

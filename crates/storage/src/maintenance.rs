@@ -11,6 +11,7 @@ use crate::engine::{Batch, get_each, stored_name};
 use crate::gaps::Gaps;
 use crate::keys;
 use crate::low_priority::yield_if_due;
+use crate::partial_rows::PartialRows;
 use crate::rows::{self, Format, GroupState, TableDigest};
 use crate::snapshot::bumped;
 use crate::store::Generation;
@@ -30,9 +31,6 @@ pub(crate) const WRITE_BACK_BYTES: usize = 4 << 20;
 
 /// Bytes of rows after which a step of the cleanup deletes no more from a range.
 const CLEANUP_BYTES_MAX: usize = 8 << 20;
-
-/// Keys per checkpoint step before a revision bump.
-pub(crate) const BUMP_KEYS_PER_STEP: usize = 4096;
 
 /// The result of a maintenance step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,6 +77,7 @@ pub(crate) struct Persistence {
     pub compression_threads: usize,
     /// The checkpoint round in progress.
     pub round: Option<Round>,
+    pub partial_rows: PartialRows,
     /// The records that are newer than the checkpoint.
     pub lag: Lag,
     /// The number of keys that [`Store::deferred_checkpoint_step`] may still write.
@@ -105,6 +104,7 @@ impl Persistence {
             times,
             compression_threads: 1,
             round: None,
+            partial_rows: PartialRows::default(),
             lag,
             deferred_keys: 0,
             compaction_target: Revision::ZERO,
@@ -128,6 +128,7 @@ impl Persistence {
     /// Call after an install has replaced `old` as the active generation.
     pub fn retire(&mut self, old: &Arc<Generation>) {
         self.round = None;
+        self.partial_rows = PartialRows::default();
         self.lag = Lag::default();
         self.retired.push((old.keys.generation, Arc::downgrade(old)));
     }
@@ -279,8 +280,7 @@ impl Store {
         self.flush()?;
         let mut persistence = self.persistence.lock();
         let generation = self.generation();
-        // A revision without records counts as corruption above the checkpoint, so the gap must end up below it.
-        while self.checkpoint_locked(&mut persistence, &generation, BUMP_KEYS_PER_STEP)? == Progress::Working {}
+        self.checkpoint_before_jump(&mut persistence, &generation)?;
         let mut newest = self.newest.lock();
         assert_eq!(newest.applied, persistence.state.applied, "a write was committed during a revision bump");
         let revision = bumped(newest.revision, amount)?;

@@ -192,6 +192,16 @@ impl Generation {
         }
     }
 
+    /// Loads the index of the rows that `state` describes, as opening the store would.
+    pub(crate) fn load_index(&self, state: &GroupState) -> Result<()> {
+        let (mut tree, digest) = load_rows(self.engine.as_ref(), self.keys, state)?;
+        digest.check(state.index, Format::Plain, &self.keys.index_start())?;
+        self.replay_since_checkpoint(state, &mut tree)?;
+        self.index.replace(tree);
+        self.rebuild_attachments();
+        Ok(())
+    }
+
     /// Adds the records since the checkpoint to `tree`, and returns their number and their size in bytes. Compaction
     /// never passes the checkpoint, so any gap is reported as corruption.
     fn replay_since_checkpoint(&self, state: &GroupState, tree: &mut IndexTree) -> Result<(usize, usize)> {

@@ -42,7 +42,8 @@ pub struct Applied {
 /// The limits of a store.
 #[derive(Clone, Copy, Debug)]
 pub struct StoreConfig {
-    /// Size of the write buffer, in bytes, at which [`Store::write_buffer_is_full`] becomes true.
+    /// Size of the write buffer, in bytes, at which [`Store::write_buffer_is_full`] becomes true. The memory for
+    /// checkpoints and compactions is in proportion to it.
     pub tail_bytes_max: usize,
     /// Capacity of the record cache, in bytes.
     pub cache_bytes_max: usize,
@@ -51,6 +52,9 @@ pub struct StoreConfig {
     pub lag_records_max: usize,
     /// Maximum size, in bytes, of the records newer than the index checkpoint.
     pub lag_bytes_max: usize,
+    /// Maximum number of versions in one key's checkpoint row. While a key has more, a restart reads all records from
+    /// the first version that its row lacks, beyond the two limits above.
+    pub row_versions_max: usize,
 }
 
 impl Default for StoreConfig {
@@ -60,6 +64,7 @@ impl Default for StoreConfig {
             cache_bytes_max: 256 << 20,
             lag_records_max: 1 << 19,
             lag_bytes_max: 512 << 20,
+            row_versions_max: 1 << 15,
         }
     }
 }
@@ -85,7 +90,7 @@ pub struct Metrics {
     pub tail_bytes: u64,
     /// Keys whose index checkpoint row is out of date.
     pub checkpoint_keys: u64,
-    /// Records in the engine that are newer than the index checkpoint. A restart must read them all.
+    /// Records in the engine that the index checkpoint has yet to process. A restart must read them all.
     pub checkpoint_lag_records: u64,
     /// Bytes in the record cache.
     pub cache_bytes: u64,

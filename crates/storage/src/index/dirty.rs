@@ -58,6 +58,11 @@ impl DirtyKeys {
         self.changed.len() + self.requeued.len() + self.unpruned.len() + self.taken
     }
 
+    /// The memory of the keys that are not taken.
+    pub fn bytes(&self) -> usize {
+        self.changed.bytes() + self.requeued.bytes() + self.unpruned.bytes()
+    }
+
     /// Visits up to `keys_max` of the keys with changes that the checkpoint lacks.
     pub fn peek_changed(&self, mut keys_max: usize, mut visit: impl FnMut(&[u8])) {
         for queue in [&self.changed, &self.requeued] {

@@ -49,6 +49,8 @@ pub(crate) struct IndexStats {
     pub bytes: u64,
     /// The approximate number of keys whose checkpoint row is out of date.
     pub dirty_keys: u64,
+    /// The memory of their queues.
+    pub dirty_bytes: u64,
 }
 
 /// A sample of the changed keys, for estimating the cost of a checkpoint.
@@ -64,6 +66,16 @@ pub(crate) struct RowUpdate<'a> {
     pub had_row: bool,
     /// The row's new content. Empty if the key should have no row.
     pub versions: &'a [Version],
+}
+
+/// What a key's checkpoint row holds after it was written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RowContent {
+    /// The key had no versions, so it has no row.
+    Absent,
+    /// The [start of a long history](crate::partial_rows).
+    Partial,
+    Whole,
 }
 
 // Startup.
@@ -101,6 +113,7 @@ impl KeyIndex {
             versions: tree.totals.versions as u64,
             bytes: tree.totals.bytes as u64,
             dirty_keys: tree.dirty.len() as u64,
+            dirty_bytes: tree.dirty.bytes() as u64,
         }
     }
 
@@ -366,14 +379,14 @@ impl KeyIndex {
         }
     }
 
-    /// Records that the checkpoint reflects the `written` keys as of `revision`. Each comes with whether it now has a
-    /// row. `remaining` is the number of taken keys that are still to be written.
-    pub fn mark_checkpointed(&self, written: &[(&[u8], bool)], revision: Revision, remaining: usize) {
+    /// Records that the checkpoint reflects the `written` keys as of `revision`. `remaining` is
+    /// the number of taken keys that are still to be written.
+    pub fn mark_checkpointed(&self, written: &[(&[u8], RowContent)], revision: Revision, remaining: usize) {
         for chunk in written.chunks(KEYS_PER_LOCK) {
             yield_if_due();
             let mut tree = self.tree.write();
-            for &(key, has_row) in chunk {
-                tree.mark_checkpointed(key, has_row, revision);
+            for &(key, row) in chunk {
+                tree.mark_checkpointed(key, row, revision);
             }
         }
         self.tree.write().dirty.taken = remaining;

@@ -23,6 +23,8 @@ pub(crate) struct KeyQueue {
     /// Where the first key starts in the first block.
     offset: usize,
     len: usize,
+    /// The packed size of the keys.
+    bytes: usize,
     last_pushed: Vec<u8>,
     last_popped: Vec<u8>,
 }
@@ -34,6 +36,10 @@ impl KeyQueue {
 
     pub fn is_empty(&self) -> bool {
         self.len == 0
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.bytes
     }
 
     pub fn push(&mut self, tag: u64, key: &[u8]) {
@@ -51,10 +57,12 @@ impl KeyQueue {
                 self.blocks.push_back_mut(Vec::with_capacity(capacity))
             }
         };
+        let start = block.len();
         for value in [tag, shared as u64, rest.len() as u64] {
             write_varint(value, &mut |byte| block.push(byte));
         }
         block.extend_from_slice(rest);
+        self.bytes += block.len() - start;
         self.last_pushed.truncate(shared);
         self.last_pushed.extend_from_slice(rest);
         self.len += 1;
@@ -70,7 +78,9 @@ impl KeyQueue {
         let block = self.blocks.front()?;
         let mut rest = &block[self.offset..];
         let tag = read_key(&mut rest, &mut self.last_popped);
-        self.offset = block.len() - rest.len();
+        let end = block.len() - rest.len();
+        self.bytes -= end - self.offset;
+        self.offset = end;
         if rest.is_empty() {
             self.blocks.pop_front();
             self.offset = 0;

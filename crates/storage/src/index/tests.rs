@@ -65,12 +65,13 @@ impl Fixture {
     fn checkpoint(&self) {
         let mut queue = self.index.take_dirty(self.revision, usize::MAX, true).0.into_sorted(|_| 0);
         let keys: Vec<Box<[u8]>> = std::iter::from_fn(|| queue.pop(|_, key| key.into())).collect();
-        let mut has_row = Vec::new();
+        let mut rows = Vec::new();
         self.index.visit_row_updates(&keys, self.revision, |_, update| {
-            has_row.push(update.is_none_or(|update| !update.versions.is_empty()));
+            let has_row = update.is_none_or(|update| !update.versions.is_empty());
+            rows.push(if has_row { RowContent::Whole } else { RowContent::Absent });
             ControlFlow::Continue(())
         });
-        let written: Vec<_> = keys.iter().map(|key| &**key).zip(has_row).collect();
+        let written: Vec<_> = keys.iter().map(|key| &**key).zip(rows).collect();
         self.index.mark_checkpointed(&written, self.revision, 0);
     }
 

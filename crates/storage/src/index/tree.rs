@@ -2,6 +2,7 @@
 //!
 //! Readers ignore versions newer than their own revision, so writers never copy.
 
+use super::RowContent;
 use super::dirty::{DirtyKeys, RowState};
 use super::history::{History, Kind, SHORT_VERSIONS_MAX, Version};
 use super::pages::{Entry, PageTree};
@@ -94,6 +95,25 @@ impl IndexTree {
         })
     }
 
+    /// Queues a [loaded](Self::load) key whose row lacks the versions from `since` on. `since` must not decrease between
+    /// calls.
+    pub fn fall_behind(&mut self, key: &[u8], since: Revision) {
+        self.update(key, |history, dirty| {
+            history.row = RowState::Behind;
+            dirty.push_changed(since, key);
+        });
+    }
+
+    /// The estimated memory use.
+    pub fn bytes(&self) -> usize {
+        self.totals.bytes
+    }
+
+    /// The number of keys with at least one version.
+    pub fn keys(&self) -> usize {
+        self.totals.keys
+    }
+
     /// Iterates over all keys, in order.
     pub fn iter(&self) -> impl Iterator<Item = Entry<'_>> {
         self.pages.iter()
@@ -137,11 +157,14 @@ impl IndexTree {
         self.update(key, |history, dirty| prune(key, history, dirty, compacted));
     }
 
-    /// Records that the checkpoint reflects `key` as of `revision`. `has_row` is false if the key then had no versions.
-    pub(super) fn mark_checkpointed(&mut self, key: &[u8], has_row: bool, revision: Revision) {
+    /// Records that the checkpoint reflects `key` as of `revision`.
+    pub(super) fn mark_checkpointed(&mut self, key: &[u8], row: RowContent, revision: Revision) {
+        let has_row = row != RowContent::Absent;
         self.update(key, |history, dirty| {
             history.row = if history.versions().is_empty() {
                 RowState::Missing
+            } else if row == RowContent::Partial {
+                RowState::Behind
             } else if history.is_newer_than(revision) {
                 dirty.push_requeued(revision.next(), key);
                 if has_row { RowState::Behind } else { RowState::Missing }

@@ -2,9 +2,9 @@
 
 use super::{NewCluster, SnapshotMeta};
 use crate::engine::{Batch, stored_name};
-use crate::maintenance::{BUMP_KEYS_PER_STEP, WRITE_BACK_BYTES};
+use crate::maintenance::WRITE_BACK_BYTES;
 use crate::rows::GroupState;
-use crate::{Progress, Result, Store};
+use crate::{Result, Store};
 use quorate_core::Revision;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,8 +24,7 @@ impl Store {
         while !self.write_back_locked(&mut persistence, &generation, WRITE_BACK_BYTES)?.empty {}
         let is_bumped = new.revision_bump > 0;
         if is_bumped {
-            // A revision without records counts as corruption above the checkpoint, so the gap must end up below it.
-            while self.checkpoint_locked(&mut persistence, &generation, BUMP_KEYS_PER_STEP)? == Progress::Working {}
+            self.checkpoint_before_jump(&mut persistence, &generation)?;
         }
         let old = persistence.state.clone();
         let tables = generation.system.read().tables.clone();

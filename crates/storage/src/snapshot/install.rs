@@ -3,12 +3,13 @@
 //! An install writes a new generation of rows in bounded batches and activates it with one atomic batch. Existing views
 //! keep reading the old generation. [`Store::cleanup_step`] deletes its rows once the last view is dropped.
 
+use super::index_writer::IndexWriter;
 use super::item::{Item, invalid};
 use super::{NewCluster, SnapshotMeta};
 use crate::compression::{Dictionaries, LEVEL, Ledger, RecordWriter, Trainer};
 use crate::engine::bulk::BulkWriter;
-use crate::engine::{Batch, stored_name, stored_order};
-use crate::index::{Entry, IndexTree};
+use crate::engine::{Batch, stored_name};
+use crate::index::IndexTree;
 use crate::keys::Keys;
 use crate::low_priority::yield_if_due;
 use crate::receipts::Receipts;
@@ -21,12 +22,15 @@ use quorate_compression::Dictionary;
 use quorate_core::{KeyMeta, Record, Rev, Revision, codec};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Bytes of rows per batch. If its pages do not fit in half of redb's cache, each is written, read back for its
 /// checksum, and written again.
 const BATCH_BYTES: usize = 1 << 20;
 /// Bytes of records that wait for each further thread that compresses them.
 const QUEUED_BYTES_PER_THREAD: usize = 2 << 20;
+/// How long a switch waits for the views of the old index, if the memory does not hold both indexes.
+const VIEWS_WAIT_MILLIS_MAX: u32 = 2000;
 
 impl Store {
     /// Starts installing a snapshot. The store keeps serving its current state until the install finishes.
@@ -43,8 +47,7 @@ impl Store {
         Ok(Installer {
             store: self.clone(),
             keys: Keys { group: self.group, generation },
-            index: IndexTree::default(),
-            newest: None,
+            index: IndexWriter::new(self.config.row_versions_max),
             records: 0,
             queue: Vec::new(),
             queued_bytes: 0,
@@ -64,6 +67,8 @@ impl Store {
 struct Prepared {
     generation: Arc<Generation>,
     state: GroupState,
+    /// Whether the index is in memory already.
+    has_index: bool,
 }
 
 /// A dictionary of the store that sends the snapshot.
@@ -77,8 +82,7 @@ struct Received {
 pub struct Installer {
     store: Arc<Store>,
     keys: Keys,
-    index: IndexTree,
-    newest: Option<Rev>,
+    index: IndexWriter,
     records: u64,
     /// The records that are not in `batch` yet. The latest waits until the next shows whether it ends its revision.
     queue: Vec<Record>,
@@ -96,6 +100,14 @@ pub struct Installer {
 }
 
 impl Installer {
+    /// Limits the memory that the new index takes beside the current one. A larger index is loaded by
+    /// [`Installer::finish`] in place of the current one, and all calls to the store wait for that. Do not combine this
+    /// with [`Installer::push_foreign`], which needs the index.
+    #[doc(hidden)]
+    pub fn limit_index_bytes(&mut self, bytes_max: u64) {
+        self.index.bytes_max = bytes_max;
+    }
+
     /// Adds the next record, in the order that [`Exporter::next`](crate::Exporter::next) returned them. Blocks on disk
     /// I/O.
     pub fn push(&mut self, record: Record) -> Result<()> {
@@ -173,12 +185,11 @@ impl Installer {
 
     /// Returns the key's previous metadata.
     fn index_record(&mut self, record: &Record) -> Result<Option<KeyMeta>> {
-        if self.newest >= Some(record.rev) {
+        if self.index.newest >= Some(record.rev) {
             return Err(rows::corrupt(&self.keys.record(record.rev), "the snapshot's records are out of order"));
         }
-        self.newest = Some(record.rev);
         self.records += 1;
-        Ok(self.index.load(record))
+        Ok(self.index.add(record))
     }
 
     fn enqueue(&mut self, record: Record) -> Result<()> {
@@ -282,7 +293,7 @@ impl Installer {
 
     /// Validates the records against `meta`, and writes the remaining rows of the state that `after` describes.
     fn write_remaining(&mut self, meta: &SnapshotMeta, after: &SnapshotMeta) -> Result<Prepared> {
-        let newest_revision = self.newest.map_or(Revision::INITIAL, |rev| rev.main);
+        let newest_revision = self.index.newest.map_or(Revision::INITIAL, |rev| rev.main);
         let last_written = meta.tables.gaps.last_written(meta.revision);
         let needs_newest = last_written > meta.compacted;
         let revision_matches = newest_revision == last_written || newest_revision < last_written && !needs_newest;
@@ -309,42 +320,30 @@ impl Installer {
             membership: after.membership.clone(),
             compression: self.ledger.clone(),
         };
-        state.index = self.write_index()?;
+        self.write()?;
+        self.writer.wait()?;
+        let engine = self.store.engine.clone();
+        let cache = self.store.generation().cache.shared();
+        let generation = Generation::new(engine, self.keys, IndexTree::default(), after.tables.clone(), &state, cache);
+        *generation.dictionaries.write() = std::mem::take(&mut self.dictionaries);
+        *generation.times.lock() = after.times.clone();
+        let Self { index, batch, writer, .. } = self;
+        let written = index.write(&generation, &mut |key, content, digest| {
+            digest.add(rows::put(batch, key, content));
+            if batch.bytes() >= BATCH_BYTES { Ok(writer.start(std::mem::take(batch))?) } else { Ok(()) }
+        })?;
+        state.index = written.digest;
+        state.checkpoint = written.checkpoint;
         for (name, content) in after.tables.rows() {
             let key = self.keys.system(&stored_name(self.store.engine.as_ref(), &name.encode()));
             state.system.add(rows::put(&mut self.batch, &key, &content));
         }
         self.write()?;
         self.writer.wait()?;
-        let engine = self.store.engine.clone();
-        let index = std::mem::take(&mut self.index);
-        let cache = self.store.generation().cache.shared();
-        let generation = Generation::new(engine, self.keys, index, after.tables.clone(), &state, cache);
-        *generation.dictionaries.write() = std::mem::take(&mut self.dictionaries);
-        *generation.times.lock() = after.times.clone();
+        let has_index = written.tree.is_some();
+        generation.index.replace(written.tree.unwrap_or_default());
         generation.rebuild_attachments();
-        Ok(Prepared { generation: Arc::new(generation), state })
-    }
-
-    /// Writes the index checkpoint.
-    fn write_index(&mut self) -> Result<TableDigest> {
-        let engine = self.store.engine.clone();
-        let index = std::mem::take(&mut self.index);
-        let mut digest = TableDigest::default();
-        let mut write_row = |entry: Entry<'_>| {
-            let row_key = self.keys.index(&stored_name(engine.as_ref(), &entry.key()));
-            digest.add(rows::put(&mut self.batch, &row_key, &rows::encode_history(&entry.versions())));
-            if self.batch.bytes() >= BATCH_BYTES { self.write() } else { Ok(()) }
-        };
-        if let Some(cipher) = engine.cipher() {
-            let mut keys: Vec<_> = index.iter().map(|entry| (stored_order(cipher, &entry.key()), entry)).collect();
-            keys.sort_unstable_by_key(|(order, _)| *order);
-            keys.into_iter().try_for_each(|(_, entry)| write_row(entry))?;
-        } else {
-            index.iter().try_for_each(&mut write_row)?;
-        }
-        self.index = index;
-        Ok(digest)
+        Ok(Prepared { generation: Arc::new(generation), state, has_index })
     }
 
     fn switch(&mut self, prepared: Prepared) -> Result<Applied> {
@@ -364,9 +363,12 @@ impl Installer {
         persistence.times = times;
         // Switch in memory even if the flush fails. The engine has the new state and must not get writes for the old.
         let flushed = store.engine.flush();
-        let Prepared { generation, state } = prepared;
-        let old = std::mem::replace(&mut *store.generation.write(), generation);
+        let Prepared { generation, state, has_index } = prepared;
+        let mut active = store.generation.write();
+        let old = std::mem::replace(&mut *active, generation);
         persistence.retire(&old);
+        let loaded = if has_index { Ok(()) } else { load_in_place_of(old, &active, &state) };
+        drop(active);
         store.publish_lag(&persistence);
         *newest = WriterState {
             revision: state.revision,
@@ -374,9 +376,24 @@ impl Installer {
             applied: state.applied,
             membership: state.membership,
         };
-        flushed?;
+        flushed.map_err(Into::into).and(loaded)?;
         Ok(state.applied)
     }
+}
+
+/// Frees the index of `old`, and then loads that of `new`.
+fn load_in_place_of(old: Arc<Generation>, new: &Generation, state: &GroupState) -> Result<()> {
+    for _ in (0..VIEWS_WAIT_MILLIS_MAX).take_while(|_| Arc::strong_count(&old) > 1) {
+        std::thread::sleep(Duration::from_millis(1));
+    }
+    drop(old);
+    new.track_corruption(new.load_index(state)).inspect_err(|_| {
+        // Until the caller has stopped, readers see the one state that an empty index is right for.
+        let mut published = new.published.lock();
+        published.revision = Revision::INITIAL;
+        published.compacted = Revision::ZERO;
+        published.applied = Applied::default();
+    })
 }
 
 impl Drop for Installer {

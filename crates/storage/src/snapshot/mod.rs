@@ -2,6 +2,7 @@
 
 mod export;
 mod in_place;
+mod index_writer;
 mod install;
 mod item;
 mod meta;

@@ -129,6 +129,7 @@ impl Backend<'_> {
             tail_bytes_max: 1 << 20,
             cache_bytes_max: 2000,
             lag_records_max: 12,
+            row_versions_max: 2,
             ..StoreConfig::default()
         };
         Arc::new(Store::open(self.engine(), GroupId::new(3), config).unwrap())
@@ -321,6 +322,10 @@ impl Run<'_> {
         let meta = SnapshotMeta::decode(&exporter.meta().encode()).unwrap();
         assert_eq!(&meta, exporter.meta());
         let mut installer = store.begin_install().unwrap();
+        // Every other install lacks the memory for a second index.
+        if self.model.log.len().is_multiple_of(2) {
+            installer.limit_index_bytes(100);
+        }
         let mut sent = Vec::new();
         loop {
             let records = exporter.next(100).unwrap();

@@ -12,11 +12,18 @@ const LAG_RECORDS_MAX: usize = 400;
 /// The approximate size of a write-back batch. The lag may exceed its limit by one batch.
 const BATCH_RECORDS: usize = 10;
 const BATCH_BYTES: usize = 2000;
+const ROW_VERSIONS_MAX: usize = 1000;
 const RECORDS: u8 = 2;
+const INDEX: u8 = 3;
 
 fn open(engine: &MemoryEngine, lag_bytes_max: usize) -> Store {
-    let config =
-        StoreConfig { tail_bytes_max: 1 << 20, cache_bytes_max: 0, lag_records_max: LAG_RECORDS_MAX, lag_bytes_max };
+    let config = StoreConfig {
+        tail_bytes_max: 1 << 20,
+        cache_bytes_max: 0,
+        lag_records_max: LAG_RECORDS_MAX,
+        lag_bytes_max,
+        row_versions_max: ROW_VERSIONS_MAX,
+    };
     Store::open(Arc::new(engine.clone()), GroupId::DEFAULT, config).unwrap()
 }
 
@@ -191,6 +198,86 @@ fn long_history_is_not_rewritten_for_one_new_version() {
     (1..20).for_each(|i| write(&store, &[(key(i), Some(20))]));
     write_back_all(&store);
     assert!(store.checkpoint_is_worthwhile());
+}
+
+/// A store whose only long history is three times what a row holds.
+fn with_hot_key(engine: &MemoryEngine) -> Store {
+    let store = open(engine, usize::MAX);
+    for i in 1..=3 * ROW_VERSIONS_MAX {
+        write(&store, &[(key(0), Some(20)), (key(i), Some(20))]);
+        write_back_all(&store);
+    }
+    while store.checkpoint_step(100).unwrap() == Progress::Working {}
+    store
+}
+
+fn longest_row_versions(engine: &MemoryEngine) -> usize {
+    const VERSION_BYTES: usize = 37;
+    let mut bytes = 0;
+    let measure = &mut |_: &[u8], row: &[u8]| {
+        bytes = bytes.max(row.len());
+        ControlFlow::Continue(())
+    };
+    engine.scan(&[INDEX], &[INDEX + 1], measure).unwrap();
+    bytes / VERSION_BYTES
+}
+
+#[test]
+fn a_row_holds_only_the_start_of_a_long_history_until_a_compaction_shortens_it() {
+    let engine = MemoryEngine::default();
+    let store = with_hot_key(&engine);
+    assert_eq!(longest_row_versions(&engine), ROW_VERSIONS_MAX);
+    assert_eq!(restart(&engine, &store), 4 * ROW_VERSIONS_MAX);
+
+    let mut writer = store.writer();
+    let compacted = Some(writer.revision());
+    let applied = Applied { term: 1, index: writer.applied().index + 1 };
+    writer.commit(Delta { compacted, ..Delta::default() }, applied);
+    writer.publish();
+    drop(writer);
+    while store.compaction_step(100).unwrap() == Progress::Working {}
+    assert_eq!(longest_row_versions(&engine), 1);
+    assert_eq!(lag(&open(&engine, usize::MAX)), 0);
+}
+
+#[test]
+fn a_long_history_survives_a_jump_of_the_revision() {
+    let engine = MemoryEngine::default();
+    let store = with_hot_key(&engine);
+    store.skip_revisions(100).unwrap();
+    assert_eq!(restart(&engine, &store), 0);
+}
+
+#[test]
+fn a_long_history_is_installed_in_short_rows_with_or_without_memory_for_a_second_index() {
+    let source = with_hot_key(&MemoryEngine::default());
+    for index_bytes_max in [u64::MAX, 1000] {
+        let engine = MemoryEngine::default();
+        let store = Arc::new(open(&engine, usize::MAX));
+        let mut exporter = source.export();
+        let mut installer = store.begin_install().unwrap();
+        installer.limit_index_bytes(index_bytes_max);
+        exporter.next(usize::MAX).unwrap().into_iter().for_each(|record| installer.push(record).unwrap());
+        installer.finish(exporter.meta()).unwrap();
+        assert_eq!(content(&store), content(&source));
+        restart(&engine, &store);
+        write(&store, &[(key(1), None)]);
+        write_back_all(&store);
+        while store.checkpoint_step(100).unwrap() == Progress::Working {}
+        assert_eq!(longest_row_versions(&engine), ROW_VERSIONS_MAX);
+        restart(&engine, &store);
+    }
+}
+
+#[test]
+fn long_keys_do_not_wait_for_the_checkpoint_beyond_the_size_of_the_write_buffer() {
+    const KEY_BYTES: usize = 20_000;
+    let store = open(&MemoryEngine::default(), usize::MAX);
+    for i in 0..150 {
+        write(&store, &[([&key(i)[..], &[0; KEY_BYTES]].concat().into(), Some(1))]);
+        write_back_all(&store);
+        assert!(store.metrics().checkpoint_keys as usize * KEY_BYTES <= 1 << 20);
+    }
 }
 
 #[test]

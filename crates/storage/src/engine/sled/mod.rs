@@ -35,8 +35,8 @@ const LEAF_FANOUT: usize = 16;
 const BYTES_KEY: &[u8] = &[0xff];
 /// Effectively never, because all flushes are explicit.
 const FLUSH_EVERY_MS: usize = 1 << 40;
-/// Pinned bytes at which the handle is recycled, if the cache is smaller than this.
-const RECYCLE_BYTES_MIN: usize = 24 << 20;
+/// The handle is recycled once its pinned bytes reach the size of the cache, or this if the cache is smaller.
+const RECYCLE_BYTES_MIN: usize = 8 << 20;
 /// A scan releases the handle after this many bytes, so that it can be recycled.
 const SCAN_STEP_BYTES: usize = 1 << 20;
 /// The minimum memory charged for a delete. It pins the leaf that it touches, and deletes rarely share a leaf.
