@@ -77,6 +77,11 @@ pub fn allowed_memory_bytes() -> Option<u64> {
     String::from_utf8(output.stdout).ok()?.trim().parse().ok()
 }
 
+/// Always unknown.
+pub fn unreclaimable_bytes() -> Option<u64> {
+    None
+}
+
 /// Always fails.
 pub fn lock_memory() -> Result<(), String> {
     Err("memory can be locked only on Linux".into())

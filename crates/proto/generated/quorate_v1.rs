@@ -534,6 +534,9 @@ pub struct MemberReportResponse {
     /// keyspace.
     #[prost(bool, tag = "21")]
     pub accepts_clients_as_peers: bool,
+    /// Whether the member's process is close to its memory limit. Set only in the default keyspace.
+    #[prost(bool, tag = "30")]
+    pub is_short_of_memory: bool,
 }
 /// A bucket of a latency histogram. Buckets are in ascending order, and empty ones are omitted.
 #[non_exhaustive]

@@ -52,10 +52,6 @@ fn serve(arguments: Vec<OsString>) -> ExitCode {
         eprintln!("Error: {message}");
         return ExitCode::FAILURE;
     }
-    if let Err(error) = allocator::purge_in_background() {
-        eprintln!("Error: cannot start a thread: {error}");
-        return ExitCode::FAILURE;
-    }
     let arguments: Result<Vec<String>, OsString> = arguments.into_iter().skip(2).map(OsString::into_string).collect();
     match arguments {
         Ok(arguments) => commands::server::run(arguments),

@@ -28,6 +28,8 @@ pub use config::{
     dump,
 };
 pub use error::StartError;
+#[doc(hidden)]
+pub use process::{Purge, run_with_allocator};
 pub use process::{Server, check, offline, panics, run};
 #[doc(hidden)]
 pub use quorate_interop::kubernetes;

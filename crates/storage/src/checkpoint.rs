@@ -71,6 +71,8 @@ pub(crate) struct Lag {
     bytes: usize,
     /// The part of `records` that does not count towards the limit.
     bulk_records: usize,
+    /// The records besides `records` that partial rows keep the checkpoint from covering. It errs on the high side.
+    held_records: usize,
 }
 
 struct LagBatch {
@@ -95,9 +97,14 @@ impl Lag {
         self.batches.push_back(LagBatch { newest, records, bytes: 0, bulk_records: records });
     }
 
-    /// Discounts the write-backs that a checkpoint at `revision` covers.
-    fn advance(&mut self, revision: Revision) {
-        while let Some(batch) = self.batches.pop_front_if(|batch| batch.newest <= revision) {
+    /// Discounts the write-backs up to `through`, even if partial rows keep the `checkpoint` behind that. Further rounds
+    /// could not advance it.
+    fn advance(&mut self, through: Revision, checkpoint: Revision) {
+        if checkpoint >= through {
+            self.held_records = 0;
+        }
+        while let Some(batch) = self.batches.pop_front_if(|batch| batch.newest <= through) {
+            self.held_records += if batch.newest > checkpoint { batch.records } else { 0 };
             self.records -= batch.records;
             self.bytes -= batch.bytes;
             self.bulk_records -= batch.bulk_records;
@@ -145,6 +152,9 @@ impl Store {
     pub fn checkpoint_is_worthwhile(&self) -> bool {
         let lag = self.lag_records.load(Ordering::Relaxed);
         let sample = self.generation().index.sample_dirty(SAMPLE_KEYS);
+        if lag == 0 && sample.total_dirty_keys == 0 {
+            return false;
+        }
         // Extrapolate from the sample to all dirty keys.
         sample.versions * sample.total_dirty_keys <= VERSIONS_PER_LAG_RECORD * lag * sample.keys
     }
@@ -215,8 +225,7 @@ impl Store {
         persistence.partial_rows = partial_rows;
         self.finish_step(persistence, generation, &keys, &written);
         if left == 0 {
-            // Even if a partial row holds the checkpoint back, because further rounds could not change that.
-            persistence.lag.advance(through);
+            persistence.lag.advance(through, persistence.state.checkpoint);
         }
         self.publish_lag(persistence);
         Ok(self.progress(persistence, generation))
@@ -233,6 +242,7 @@ impl Store {
     /// Publishes the lag for [`Store::metrics`], which must not wait for the `persistence` lock.
     pub(crate) fn publish_lag(&self, persistence: &Persistence) {
         self.lag_records.store(persistence.lag.records() as u64, Ordering::Relaxed);
+        self.held_records.store(persistence.lag.held_records as u64, Ordering::Relaxed);
     }
 
     /// Takes dirty keys up to half the record limit, so that two consecutive rounds stay within the limit.

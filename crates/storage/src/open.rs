@@ -73,6 +73,7 @@ impl Store {
             generation: RwLock::new(generation),
             newest: Mutex::new(newest),
             lag_records: AtomicU64::new(records as u64),
+            held_records: AtomicU64::default(),
             records_compacted: AtomicU64::default(),
             compaction: Mutex::new(state.compaction),
             is_compressing: AtomicBool::new(state.compression.is_enabled),

@@ -90,7 +90,7 @@ pub struct Metrics {
     pub tail_bytes: u64,
     /// Keys whose index checkpoint row is out of date.
     pub checkpoint_keys: u64,
-    /// Records in the engine that the index checkpoint has yet to process. A restart must read them all.
+    /// Records in the engine that are newer than the index checkpoint. A restart must read them all.
     pub checkpoint_lag_records: u64,
     /// Bytes in the record cache.
     pub cache_bytes: u64,
@@ -193,6 +193,8 @@ pub struct Store {
     pub(crate) persistence: Mutex<Persistence>,
     /// The checkpoint lag in records, as of the last maintenance step that changed it.
     pub(crate) lag_records: AtomicU64,
+    /// The further lag that only a compaction can end.
+    pub(crate) held_records: AtomicU64,
     pub(crate) records_compacted: AtomicU64,
     /// The state and progress of compaction, for callers that must not wait for the `persistence` lock.
     pub(crate) compaction: Mutex<CompactionState>,
@@ -416,7 +418,8 @@ impl Store {
             records_compacted: self.records_compacted.load(Ordering::Relaxed),
             tail_bytes,
             checkpoint_keys: index.dirty_keys,
-            checkpoint_lag_records: self.lag_records.load(Ordering::Relaxed),
+            checkpoint_lag_records: self.lag_records.load(Ordering::Relaxed)
+                + self.held_records.load(Ordering::Relaxed),
             cache_bytes,
             cache_hits,
             cache_misses,

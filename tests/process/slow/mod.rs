@@ -16,6 +16,8 @@ mod live_split_brain;
 mod partition;
 mod pause;
 mod power;
+#[cfg(target_os = "linux")]
+mod real_memory;
 mod rolling;
 mod snapshot;
 mod snapshot_download;

@@ -85,7 +85,8 @@ impl Archiver {
     pub fn start_at(node: &Node, location: Location, options: BackupOptions) -> Result<Self> {
         let source = node.archive_source()?;
         let mount_record = node.config().data_dir.join(MOUNTS_DIR).join(source.keyspace_id().get().to_string());
-        let context = Arc::new(Context::new(source, location.with_mount_record(mount_record), options));
+        let location = location.with_mount_record(mount_record).with_read_ahead(node.config().read_ahead_bytes());
+        let context = Arc::new(Context::new(source, location, options));
         let reader: Arc<dyn ArchiveReader> = context.clone();
         context.source.set_reader(&reader);
         let status = context.status.clone();

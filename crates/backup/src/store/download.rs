@@ -7,7 +7,7 @@ use futures::stream::{BoxStream, StreamExt, TryStreamExt};
 use std::ops::Range;
 
 /// With [`PART_BYTES`], this limits the memory of a download.
-const REQUESTS_MAX: usize = 12;
+pub(super) const REQUESTS_MAX: usize = 12;
 
 /// A part of an object.
 pub(crate) struct Chunk {
@@ -21,6 +21,7 @@ impl Downloads {
     /// `objects` are names and the bytes to read of each. Each part is a request of its own, so that a failure repeats
     /// only that part.
     pub(crate) fn new(location: &Location, objects: Vec<(String, Range<u64>)>) -> Self {
+        let requests_max = location.parts_ahead;
         let location = location.clone();
         let parts = objects.into_iter().flat_map(|(name, Range { start, end })| {
             (start..end.max(start + 1)).step_by(PART_BYTES).map(move |start| (name.clone(), start, end))
@@ -33,7 +34,7 @@ impl Downloads {
                 Ok(Chunk { bytes, ends_object: end == object_end })
             }
         });
-        Self(requests.buffered(REQUESTS_MAX).boxed())
+        Self(requests.buffered(requests_max).boxed())
     }
 
     pub(crate) async fn next(&mut self) -> Result<Option<Chunk>> {

@@ -33,6 +33,8 @@ pub struct Location {
     mount: Arc<Mount>,
     /// Whether a read has found no object.
     has_vanished: Arc<AtomicBool>,
+    /// The parts that a download requests at a time.
+    pub(super) parts_ahead: usize,
 }
 
 /// Rides out throttling, but reports an outage within seconds, because the retries run out. The time limit exceeds the
@@ -115,7 +117,13 @@ impl Location {
             requests: Arc::default(),
             mount: Arc::default(),
             has_vanished: Arc::default(),
+            parts_ahead: super::download::REQUESTS_MAX,
         }
+    }
+
+    /// Lets a download hold about this much that has not been read yet, and at least one part.
+    pub(crate) fn with_read_ahead(self, bytes: usize) -> Self {
+        Self { parts_ahead: (bytes / super::PART_BYTES).clamp(1, super::download::REQUESTS_MAX), ..self }
     }
 
     /// Keeps the mount point of a local archive in `record`, so that [`Self::check_mounted`] knows it after a restart.

@@ -60,6 +60,8 @@ checks! {
     Overload = "overload",
     /// Authentication is on in only some keyspaces.
     Auth = "auth",
+    /// A member is close to its memory limit, and delays or rejects large requests.
+    Memory = "memory",
 }
 
 impl fmt::Display for Check {

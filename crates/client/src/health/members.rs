@@ -121,6 +121,11 @@ impl Evaluator<'_> {
                     let remedy = "Find the source of the load with `quorate top`, or give the members more CPU";
                     self.flag(Severity::Warning, Check::Overload, member.label(), problem, remedy);
                 }
+                if report.is_short_of_memory {
+                    let problem = "is short of memory, and delays or rejects large requests".to_owned();
+                    let remedy = "Compact, delete keys that are no longer needed, or give the member more memory";
+                    self.flag(Severity::Warning, Check::Memory, member.label(), problem, remedy);
+                }
                 for problem in &report.tls_problems {
                     let remedy = "Correct the files now. Open connections still work, but a restart or a network fault ends them";
                     self.flag(

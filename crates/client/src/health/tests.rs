@@ -162,6 +162,10 @@ fn each_problem_has_a_severity_and_a_summary() {
             |o| report(o).is_overloaded = true,
             "WARNING member b was overloaded and rejected writes within the last minute",
         ),
+        (
+            |o| report(o).is_short_of_memory = true,
+            "WARNING member b is short of memory, and delays or rejects large requests",
+        ),
         (|o| report(o).fsync_latency_micros = 600_000, "WARNING member b has an fsync latency of 600.0ms"),
         (|o| report(o).fsync_latency_micros = 1_500_000, "CRITICAL member b has an fsync latency of 1.5s"),
         (

@@ -3,6 +3,7 @@
 use super::unexpected_reply;
 use crate::api::{Confirmation, MaintenanceProgress, Node, Status, WithHeader};
 use crate::cluster::membership;
+use crate::common::budget::Use;
 use crate::common::error::Error;
 use crate::keyspace::Written;
 use crate::replica::Work;
@@ -139,13 +140,21 @@ impl Node {
     /// before it returns. The format is described in `docs/contributing/STORAGE-FORMAT.md`.
     ///
     /// # Errors
-    /// [`Error::Fatal`] if the disk fails; [`Error::TooManyHeavy`] if too many full scans are running.
+    /// [`Error::Fatal`] if the disk fails; [`Error::TooManyHeavy`] if too many full scans are running, or
+    /// the memory for one does not become free in time.
     pub async fn snapshot(&self) -> Result<SnapshotReader, Error> {
         self.default.check_running()?;
         self.confirm_root(Confirmation::Preferred).await?;
         self.default.check_not_lost().await?;
         let state = self.group().state.clone();
-        let open = move |is_canceled: &dyn Fn() -> bool| SnapshotReader::new(state.export_data()?, is_canceled);
+        let budget = &self.group().options.budget;
+        // Whatever the size of the keyspace, one snapshot must be possible.
+        let bytes = SnapshotReader::memory_bytes(&state.store).min(budget.job_bytes_max() / 2);
+        let memory = tokio::time::timeout(self.config().read_timeout, budget.reserve(Use::Jobs, bytes)).await;
+        let memory = memory.map_err(|_| Error::TooManyHeavy)??;
+        let open = move |is_canceled: &dyn Fn() -> bool| {
+            SnapshotReader::new(state.export_data()?, is_canceled).map(|reader| reader.charged_to(memory))
+        };
         self.default.spawn_full_scan("quorate-snapshot", open).await?
     }
 }

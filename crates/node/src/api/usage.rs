@@ -52,6 +52,18 @@ impl Node {
         QuotaUsage::of(self.group())
     }
 
+    /// The size of the record cache that all keyspaces share.
+    #[doc(hidden)]
+    pub fn record_cache_bytes(&self) -> u64 {
+        self.default.replica.resources.record_cache.bytes()
+    }
+
+    /// Keeps that cache below `bytes`, as well as below its configured size.
+    #[doc(hidden)]
+    pub fn limit_record_cache(&self, bytes: u64) {
+        self.default.replica.resources.record_cache.limit_to(bytes);
+    }
+
     /// The 99th percentile of the write-ahead log's fsyncs in the last minute, or the age of the fsync in flight if
     /// that is greater. `None` if there was no fsync.
     #[doc(hidden)]

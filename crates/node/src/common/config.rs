@@ -16,6 +16,9 @@ pub const REQUEST_BYTES_MAX: usize = quorate_wal::RECORD_BODY_BYTES_MAX as usize
 pub(crate) const WAL_KEEP_BYTES_DEFAULT: u64 = 64 << 20;
 pub(crate) const WAL_SEGMENT_BYTES_DEFAULT: u64 = 64 << 20;
 
+const WRITE_BUFFER_BYTES_DEFAULT: usize = 32 << 20;
+const READ_AHEAD_BYTES_MAX: usize = 96 << 20;
+
 /// A size of the WAL. Its default shrinks to the share of a small disk, in whole MiB, but a chosen size stays.
 pub(crate) fn fitted(bytes: u64, default_bytes: u64, share_bytes: Option<u64>) -> u64 {
     match share_bytes {
@@ -94,11 +97,12 @@ pub struct Config {
     /// The storage engine.
     pub engine: EngineKind,
     /// Size of the engine's page cache. 0, the default, gives redb 8 MiB, and sled 32 MiB. The named keyspaces then share
-    /// another 32 MiB.
+    /// another 32 MiB. All three are smaller if [the member's memory](NodeOptions::memory_bytes) is.
     pub engine_cache_bytes: usize,
     /// Size of the cache of frequently read records, which all keyspaces share.
     pub record_cache_bytes: usize,
     /// Capacity of the write buffer, which holds records not yet written to the engine. Apply waits while it is full.
+    /// The default, 32 MiB, shrinks to 1/32 of [the member's memory](NodeOptions::memory_bytes).
     pub tail_bytes_max: usize,
     /// How often the engine is flushed. Writes are always durable in the log before they are acknowledged. Each flush
     /// briefly delays writes, and a restart replays the log since the last one. Named keyspaces take turns, so with
@@ -193,10 +197,22 @@ impl Config {
     /// The size of the engine's cache. redb reads single pages from the system's cache cheaply, so it needs little.
     pub(crate) fn effective_engine_cache_bytes(&self) -> usize {
         match (self.engine_cache_bytes, self.engine) {
-            (0, EngineKind::Sled) => 32 << 20,
-            (0, EngineKind::Redb | EngineKind::Memory) => 8 << 20,
+            (0, EngineKind::Sled) => self.within_memory(32 << 20, 32),
+            (0, EngineKind::Redb | EngineKind::Memory) => self.within_memory(8 << 20, 64),
             (bytes, _) => bytes,
         }
+    }
+
+    /// `bytes`, or the member's memory divided by `divisor` if that is less.
+    pub(crate) fn within_memory(&self, bytes: usize, divisor: u64) -> usize {
+        let share = self.options.memory_bytes.and_then(|memory| usize::try_from(memory / divisor).ok());
+        share.map_or(bytes, |share| bytes.min(share))
+    }
+
+    /// How much a download from the backup may hold that has not been read yet.
+    #[doc(hidden)]
+    pub fn read_ahead_bytes(&self) -> usize {
+        self.within_memory(READ_AHEAD_BYTES_MAX, 64)
     }
 
     /// Validates the settings as a start would, without reading the data directory. `peers_authenticated` is
@@ -230,8 +246,11 @@ impl Config {
         Ok(self.options.check(self, peers_authenticated)?)
     }
 
-    /// Clamps the values that stand for "no limit", such as `usize::MAX`.
+    /// Clamps the values that stand for "no limit", such as `usize::MAX`, and fits the default write buffer to the memory.
     pub(crate) fn clamped(mut self) -> Self {
+        if self.tail_bytes_max == WRITE_BUFFER_BYTES_DEFAULT {
+            self.tail_bytes_max = self.within_memory(WRITE_BUFFER_BYTES_DEFAULT, 32).max(1);
+        }
         self.request_bytes_max = self.request_bytes_max.min(REQUEST_BYTES_MAX);
         for limit in [
             &mut self.engine_cache_bytes,
@@ -285,7 +304,7 @@ impl Default for Config {
             engine: EngineKind::Redb,
             engine_cache_bytes: 0,
             record_cache_bytes: 32 << 20,
-            tail_bytes_max: 32 << 20,
+            tail_bytes_max: WRITE_BUFFER_BYTES_DEFAULT,
             flush_interval: Duration::from_secs(5),
             wal_segment_bytes: WAL_SEGMENT_BYTES_DEFAULT,
             wal_keep_bytes: WAL_KEEP_BYTES_DEFAULT,

@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 /// Size of the in-memory cache of log entries, which serves slightly lagging followers.
-const WAL_CACHE_BYTES: u64 = 8 << 20;
+const WAL_CACHE_BYTES: usize = 8 << 20;
 
 /// The directory of the write-ahead log.
 pub(crate) fn wal_dir(config: &Config) -> PathBuf {
@@ -30,7 +30,7 @@ pub(crate) fn wal_options(config: &Config, dir: PathBuf, identity: &DataIdentity
     WalOptions {
         segment_bytes: fitted(config.wal_segment_bytes, WAL_SEGMENT_BYTES_DEFAULT, disk_bytes.map(|bytes| bytes / 32)),
         disk_bytes,
-        cache_bytes: WAL_CACHE_BYTES,
+        cache_bytes: config.within_memory(WAL_CACHE_BYTES, 64) as u64,
         no_fsync: config.unsafe_no_fsync,
         node_nonce: identity.data_dir_id,
         clock: Some(Arc::new(move || clock.monotonic())),

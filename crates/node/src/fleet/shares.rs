@@ -22,7 +22,10 @@ fn share(budget: usize, replicas: usize, bytes_min: usize) -> usize {
 
 /// The configuration of one of the member's `replicas`.
 pub(super) fn replica_config(member: &Config, data_dir: PathBuf, replicas: usize) -> Config {
-    let engine_cache_bytes = Some(member.engine_cache_bytes).filter(|bytes| *bytes > 0).unwrap_or(ENGINE_CACHE_BYTES);
+    let engine_cache_bytes = match member.engine_cache_bytes {
+        0 => member.within_memory(ENGINE_CACHE_BYTES, 32),
+        bytes => bytes,
+    };
     Config {
         data_dir,
         engine_cache_bytes: share(engine_cache_bytes, replicas, CACHE_BYTES_MIN),

@@ -1,7 +1,7 @@
 //! The limits that a member's keyspaces share.
 
 use super::long_read::{self, ReadPermit};
-use super::maintenance::{FlushTurns, IndexMemory};
+use super::maintenance::FlushTurns;
 use super::proposal_charge;
 use crate::common::budget::{Budget, Use};
 use crate::common::config::Config;
@@ -9,6 +9,9 @@ use crate::common::error::Error;
 use crate::common::fair_share::Share;
 use quorate_storage::SharedCache;
 use std::sync::Arc;
+
+/// The past states that a member keeps at a time. Each keyspace leaves one to the others.
+const POINTS_MAX: usize = 3;
 
 /// One keyspace's access to the member's resources.
 pub(crate) struct Resources {
@@ -18,7 +21,6 @@ pub(crate) struct Resources {
     pub budget: Budget,
     /// For what the keyspace's clients hold. Even the default keyspace has only a share of that.
     pub client_budget: Budget,
-    pub index_memory: Arc<IndexMemory>,
     pub record_cache: Arc<SharedCache>,
     pub flush_turns: FlushTurns,
     /// The default keyspace has turns of its own, so it never waits for these.
@@ -28,7 +30,10 @@ pub(crate) struct Resources {
 impl Resources {
     /// Creates the member's resources, for the default keyspace.
     pub fn new(config: &Config, keyspace: &str) -> Self {
+        let state_bytes_max = if config.quota_bytes < 0 { u64::MAX } else { config.index_bytes_max };
         let budget = Budget::new(config.options.memory_bytes)
+            .with_cap(Use::State, state_bytes_max.try_into().unwrap_or(usize::MAX))
+            .with_cap(Use::Points, POINTS_MAX)
             .with_cap(Use::Scans, config.heavy_max)
             .with_cap(Use::LongReads, long_read::CONCURRENT_READS_MAX)
             .with_cap(Use::Reading, config.answer_bytes_max)
@@ -42,7 +47,6 @@ impl Resources {
             member_budget: budget.clone(),
             client_budget: budget.keyspace(keyspace),
             budget,
-            index_memory: IndexMemory::new(if config.quota_bytes < 0 { u64::MAX } else { config.index_bytes_max }),
             record_cache: SharedCache::new(config.record_cache_bytes),
             flush_turns: FlushTurns::default(),
             named_flush_turns: FlushTurns::default(),
@@ -61,7 +65,6 @@ impl Resources {
             member_budget: self.member_budget.clone(),
             budget: self.budget.keyspace(keyspace),
             client_budget: self.budget.keyspace(keyspace),
-            index_memory: self.index_memory.clone(),
             record_cache: self.record_cache.clone(),
             flush_turns: self.named_flush_turns.clone(),
             named_flush_turns: self.named_flush_turns.clone(),

@@ -85,7 +85,13 @@ fn start(group: &Group, begin: pb::SnapshotBegin) -> Result<Transfer, Error> {
     let state = &group.state;
     let meta = SnapshotMeta::decode(&begin.meta)?.with_times(&begin.revision_times);
     group.raft.admit_snapshot(&meta)?;
-    let installer = state.store.begin_install().map_err(|error| install_error(state, error))?;
+    let mut installer = state.store.begin_install().map_err(|error| install_error(state, error))?;
+    let budget = &group.options.budget;
+    let room_bytes = budget.room_beside_state() as u64;
+    // Giving up a small index first would gain little.
+    if state.store.metrics().index_bytes > room_bytes / 2 {
+        installer.limit_index_bytes(room_bytes);
+    }
     tracing::info!(parent: &state.span, index = meta.applied.index, "receiving a snapshot from the leader");
     rare_path::reached("incoming snapshot");
     Ok(Transfer { begin, meta, installer })

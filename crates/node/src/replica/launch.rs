@@ -56,8 +56,7 @@ impl Launch<'_> {
         let stop_maintenance = Arc::new(Notify::new());
         let (done, maintenance_done) = watch::channel(false);
         let options = maintenance_options(self.config, &self.resources);
-        let maintenance =
-            Maintenance::new(&group, self.wal.clone(), &self.resources.index_memory, options, stop_maintenance.clone());
+        let maintenance = Maintenance::new(&group, self.wal.clone(), options, stop_maintenance.clone());
         let maintenance = async move {
             maintenance.run().await;
             done.send_replace(true);

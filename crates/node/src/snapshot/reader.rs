@@ -6,14 +6,15 @@
 
 use super::etcd::{self, Elements};
 use super::{RegionSums, database};
+use crate::common::budget::Charge;
 use crate::common::error::Error;
 use crate::snapshot::error::SnapshotError;
 use bytes::Bytes;
 use prost::Message;
 use quorate_bolt::{BucketPlan, Plan, Writer};
-use quorate_core::Revision;
+use quorate_core::{Rev, Revision};
 use quorate_sabotage::rarely;
-use quorate_storage::Exporter;
+use quorate_storage::{Exporter, Store};
 use std::collections::BTreeMap;
 
 /// Record bytes per read.
@@ -33,6 +34,7 @@ pub struct SnapshotReader {
     sums: RegionSums,
     sent_bytes: u64,
     file_bytes: u64,
+    _memory: Option<Charge>,
 }
 
 enum Stage {
@@ -64,7 +66,32 @@ impl SnapshotReader {
         let mut out = Vec::new();
         let writer = Writer::new(plan, &mut out);
         let sums = RegionSums::default();
-        Ok(Self { exporter, writer, buckets, mark, stage: Stage::BeforeKeys, out, sums, sent_bytes: 0, file_bytes })
+        Ok(Self {
+            exporter,
+            writer,
+            buckets,
+            mark,
+            stage: Stage::BeforeKeys,
+            out,
+            sums,
+            sent_bytes: 0,
+            file_bytes,
+            _memory: None,
+        })
+    }
+
+    /// The memory that a reader of `store` holds: its chunks, the plan of the file, a number for each key, and the leases.
+    pub(crate) fn memory_bytes(store: &Store) -> usize {
+        const LEASE_BYTES: usize = 256;
+        const FILE_BYTES_PER_PLANNED_BYTE: u64 = 512;
+        let metrics = store.metrics();
+        let plan_bytes = (store.last_uncompressed_bytes() / FILE_BYTES_PER_PLANNED_BYTE) as usize;
+        4 * CHUNK_BYTES + plan_bytes + metrics.keys as usize * size_of::<Rev>() + metrics.leases as usize * LEASE_BYTES
+    }
+
+    /// Keeps `memory` until the reader is dropped.
+    pub(crate) fn charged_to(self, memory: Charge) -> Self {
+        Self { _memory: Some(memory), ..self }
     }
 
     /// Bytes not yet returned.

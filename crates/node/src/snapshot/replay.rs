@@ -20,10 +20,11 @@ use quorate_storage::{CatalogRows, Exporter, Installer, NewCluster, Progress, Re
 use sha2::{Digest, Sha256};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// The size of each cache. A replay mostly writes.
+/// The size of each cache, unless the member's memory is small. A replay mostly writes.
 const CACHE_BYTES: usize = 32 << 20;
-/// The size at which the write buffer goes to the engine.
+/// The size at which the write buffer goes to the engine, unless its capacity is lower.
 const WRITE_BACK_BYTES: usize = 16 << 20;
 const COMPACTION_STEP_RECORDS: usize = 10_000;
 const COMPARE_BYTES: usize = 1 << 20;
@@ -49,6 +50,13 @@ pub struct Replay {
     member: MemberId,
     original: Original,
     history: Option<KeptHistory>,
+    /// See [`BaseInstall::reporting_index_bytes`].
+    index_bytes: Arc<AtomicU64>,
+}
+
+/// The size of each of a replay's two caches.
+pub(crate) fn cache_bytes(config: &Config) -> usize {
+    config.within_memory(CACHE_BYTES, 128)
 }
 
 impl BaseInstall {
@@ -63,11 +71,21 @@ impl BaseInstall {
         let members_id = identity::cluster_id(members.keys().copied());
         let cluster = restore::new_cluster(members.into_iter().map(|(id, (_, urls))| (id, urls)), 0)?;
         let meta = SnapshotMeta::decode(header)?;
-        let config = Config { engine_cache_bytes: CACHE_BYTES, record_cache_bytes: CACHE_BYTES, ..config.clone() };
+        let cache_bytes = cache_bytes(config);
+        let config = Config { engine_cache_bytes: cache_bytes, record_cache_bytes: cache_bytes, ..config.clone() };
         let target = restore::create_store(&config, env.as_ref(), keyring)?;
         let installer = target.store.begin_install()?;
         Ok(Self {
-            replay: Replay { config, env, target, members_id, member, original: Original::default(), history: None },
+            replay: Replay {
+                config,
+                env,
+                target,
+                members_id,
+                member,
+                original: Original::default(),
+                history: None,
+                index_bytes: Arc::default(),
+            },
             installer,
             meta,
             cluster,
@@ -78,6 +96,12 @@ impl BaseInstall {
     /// Makes the replay keep its revisions and their times, for up to about this much of the log.
     pub(crate) fn keeping_history(self, bytes_max: u64) -> Self {
         Self { history_bytes_max: Some(bytes_max), ..self }
+    }
+
+    /// Keeps `gauge` at the size of the index, here and in the replay.
+    pub(crate) fn reporting_index_bytes(mut self, gauge: Arc<AtomicU64>) -> Self {
+        self.replay.index_bytes = gauge;
+        self
     }
 
     /// Discards the records so far, and starts with the header of another base.
@@ -96,7 +120,9 @@ impl BaseInstall {
     /// # Errors
     /// [`Error::Fatal`]: the record is out of order, or the disk fails.
     pub fn push(&mut self, record: Record) -> Result<(), Error> {
-        Ok(self.installer.push(record)?)
+        self.installer.push(record)?;
+        self.replay.index_bytes.store(self.installer.index_bytes(), Relaxed);
+        Ok(())
     }
 
     /// Completes the base.
@@ -166,7 +192,9 @@ impl Replay {
             history.release_if_due(&self.target.store, entry_bytes);
         }
         let is_compacting = self.target.store.compacted() > compacted;
-        if is_compacting || self.target.store.write_buffer_bytes() >= WRITE_BACK_BYTES {
+        let metrics = self.target.store.metrics();
+        self.index_bytes.store(metrics.index_bytes, Relaxed);
+        if is_compacting || metrics.tail_bytes >= WRITE_BACK_BYTES.min(self.config.tail_bytes_max) as u64 {
             self.write_back()?;
         }
         // Compact as the old cluster did, so that the replay needs no more memory and disk than it.
@@ -256,6 +284,7 @@ impl Replay {
             member: self.member,
             original: Original::default(),
             history: None,
+            index_bytes: Arc::default(),
         };
         Ok(BaseInstall { replay, installer, meta, cluster, history_bytes_max: None })
     }

@@ -212,6 +212,25 @@ async fn writes_are_rejected_at_the_index_memory_limit_until_keys_are_deleted() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn roles_count_towards_the_memory_limit() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = Config { index_bytes_max: 20_000, ..configs(dir.path(), &[EngineKind::Redb]).remove(0) };
+    let node = start(&[config]).await.remove(0);
+    let name = |number: usize| format!("{number:0500}");
+    let mut roles = 0;
+    while roles < 40 && node.auth_change(AuthCommand::RoleAdd { role: name(roles) }).await.is_ok() {
+        roles += 1;
+    }
+    let add = async || node.auth_change(AuthCommand::RoleAdd { role: name(0) }).await;
+    eventually("the alarm", async || add().await.err() == Some(Error::Rejected(Rejection::NoSpace))).await;
+    for number in 0..roles {
+        node.auth_change(AuthCommand::RoleDelete { role: name(number) }).await.unwrap();
+    }
+    eventually("the alarm to clear", async || add().await).await;
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_lease_stops_growing_while_its_expiry_still_fits_in_memory() {
     let dir = tempfile::tempdir().unwrap();
     let config = Config { index_bytes_max: 1_000_000, ..configs(dir.path(), &[EngineKind::Redb]).remove(0) };

@@ -1,10 +1,13 @@
-//! Finds the memory available to the process, and locks it to prevent swapping (`--memory-mlock`).
+//! Finds the memory that the process may use and does use, and locks it to prevent swapping (`--memory-mlock`).
 
 use super::cgroups::Controller;
+use super::process_stats::number_after;
 use rustix::mm::{MlockAllFlags, mlockall};
 use rustix::process::{Resource, getrlimit};
 use rustix::thread::{CapabilitySet, capabilities};
 use std::fs::read_to_string;
+use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 /// Above `memory.high`, the kernel stalls the process, which is no better than ending it.
 pub(super) const MEMORY: Controller =
@@ -14,6 +17,22 @@ pub(super) const MEMORY: Controller =
 pub fn allowed_memory_bytes() -> Option<u64> {
     let machine = read_to_string("/proc/meminfo").ok().and_then(|text| total_bytes(&text));
     machine.into_iter().chain(MEMORY.limit()).min()
+}
+
+/// The process's anonymous memory, and the socket buffers that count against its cgroup's limit.
+pub fn unreclaimable_bytes() -> Option<u64> {
+    static CGROUP_STATS: LazyLock<Option<PathBuf>> = LazyLock::new(cgroup_stats_file);
+    let anonymous_kib = number_after(&read_to_string("/proc/self/status").ok()?, "RssAnon:")?;
+    let stats = CGROUP_STATS.as_ref().and_then(|file| read_to_string(file).ok());
+    Some((anonymous_kib << 10) + stats.and_then(|stats| number_after(&stats, "sock ")).unwrap_or(0))
+}
+
+/// Only version 2 of cgroups counts sockets against the limit. Its root has no limit, and describes the whole machine.
+fn cgroup_stats_file() -> Option<PathBuf> {
+    let groups = read_to_string("/proc/self/cgroup").ok()?;
+    let root = Path::new("/sys/fs/cgroup");
+    let own = root.join(groups.lines().find_map(|line| line.strip_prefix("0::/"))?);
+    [own.as_path(), root].into_iter().find(|dir| dir.join("memory.max").exists()).map(|dir| dir.join("memory.stat"))
 }
 
 fn total_bytes(meminfo: &str) -> Option<u64> {
@@ -47,5 +66,11 @@ mod tests {
     fn the_machine_has_memory() {
         assert_eq!(total_bytes("MemTotal:        2048 kB\nMemFree: 1 kB\n"), Some(2 << 20));
         assert!(allowed_memory_bytes().is_some_and(|bytes| bytes > 0));
+    }
+
+    #[test]
+    fn written_memory_is_unreclaimable() {
+        let written = std::hint::black_box(vec![1_u8; 32 << 20]);
+        assert!(unreclaimable_bytes().is_some_and(|bytes| bytes > written.len() as u64 / 2));
     }
 }

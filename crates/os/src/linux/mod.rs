@@ -4,7 +4,7 @@ mod cgroups;
 mod memory;
 mod process_stats;
 
-pub use memory::{allowed_memory_bytes, lock_memory};
+pub use memory::{allowed_memory_bytes, lock_memory, unreclaimable_bytes};
 pub use process_stats::{memory_report, process_stats, thread_stats};
 
 use rustix::process::{

@@ -34,7 +34,7 @@ fn parse_stat(stat: &str) -> Option<(f64, f64)> {
     Some(((ticks(14)? + ticks(15)?) / TICKS_PER_SECOND, ticks(22)? / TICKS_PER_SECOND))
 }
 
-fn number_after(text: &str, label: &str) -> Option<u64> {
+pub(super) fn number_after(text: &str, label: &str) -> Option<u64> {
     let line = text.lines().find(|line| line.starts_with(label))?;
     line[label.len()..].split_whitespace().next()?.parse().ok()
 }

@@ -13,7 +13,7 @@ use crate::help;
 pub fn run(arguments: Vec<String>) -> ExitCode {
     let wants_short_help = help::wants_short(&arguments);
     let config = environment().and_then(|env| ServerConfig::parse(arguments.into_iter().map(OsString::from), env));
-    match config.and_then(quorate_server::run) {
+    match config.and_then(|config| quorate_server::run_with_allocator(config, Some(crate::allocator::purge))) {
         Ok(()) => ExitCode::SUCCESS,
         Err(StartError::Usage(error)) if error.kind() == clap::error::ErrorKind::DisplayHelp && wants_short_help => {
             let _ = print_line(help::SERVER);

@@ -511,7 +511,7 @@ pub const FLAGS: &[Flag] = &[
         "0",
         Bytes,
         Storage,
-        "Size of the storage engine's page cache; 0 selects 8 MiB for redb and 32 MiB for sled",
+        "Size of the storage engine's page cache; 0 selects 8 MiB for redb and 32 MiB for sled, or less if memory is small",
     ),
     used(
         "record-cache-bytes",
@@ -525,7 +525,7 @@ pub const FLAGS: &[Flag] = &[
         "33554432",
         Bytes,
         Storage,
-        "Maximum size of the in-memory write buffer; writes block while it is full",
+        "Maximum size of the in-memory write buffer; writes block while it is full. The default shrinks to 1/32 of the memory",
     ),
     used(
         "wal-segment-bytes",

@@ -82,6 +82,7 @@ fn report(shared: &SharedState, node: &Node) -> pb::MemberReportResponse {
         report.writes = latency(Traffic::WRITES.iter().flat_map(of_member));
         report.has_named_keyspaces = node.has_named_keyspaces();
         report.is_overloaded = shared.metrics.was_overloaded_recently();
+        report.is_short_of_memory = shared.system.budget().is_short();
         report.backup = shared.backup.get().map(|backup| backup());
     } else {
         let traffic = &shared.budgets.of(node.keyspace_name()).traffic;

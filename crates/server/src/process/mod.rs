@@ -10,6 +10,7 @@ mod enable_auth;
 mod keyspace_reports;
 mod keyspace_tasks;
 mod leader_watch;
+mod memory_watch;
 mod new_data_dir;
 pub mod offline;
 mod owner;
@@ -20,4 +21,5 @@ mod tunnel_listener;
 mod url_publisher;
 
 pub use check::check;
-pub use server::{Server, run};
+pub use memory_watch::Purge;
+pub use server::{Server, run, run_with_allocator};

@@ -11,6 +11,7 @@ use crate::os::{fd_limit, systemd};
 use crate::process::acceptor::Acceptor;
 use crate::process::keyspace_tasks::KeyspaceTasks;
 use crate::process::leader_watch::LeaderWatch;
+use crate::process::memory_watch::{MemoryWatch, Purge};
 use crate::process::url_publisher::UrlPublisher;
 use crate::request::connection::Scope;
 use crate::request::readiness::{Readiness, until_waiting_for_peers};
@@ -35,8 +36,17 @@ use tokio_util::task::TaskTracker;
 ///
 /// # Errors
 /// The reason that startup failed or the node stopped.
-pub fn run(mut config: ServerConfig) -> Result<(), StartError> {
+pub fn run(config: ServerConfig) -> Result<(), StartError> {
+    run_with_allocator(config, None)
+}
+
+/// As [`run`]. A program that passes its allocator's `purge` is nothing but the server, so all of the process's memory
+/// counts as the member's.
+#[doc(hidden)]
+pub fn run_with_allocator(mut config: ServerConfig, purge: Option<fn(Purge)>) -> Result<(), StartError> {
     let _flush = log::start(&config)?;
+    let memory = purge.map(|purge| MemoryWatch::start(config.node.options.memory_bytes, purge));
+    let memory = memory.transpose().map_err(StartError::Process)?;
     panics::set_data_dir(&config.node.data_dir);
     config.limits.connections_max = fd_limit::raise_limit(config.limits.connections_max);
     if config.lock_memory {
@@ -71,6 +81,7 @@ pub fn run(mut config: ServerConfig) -> Result<(), StartError> {
                 return Err(StartError::must_rejoin());
             }
             let server = started?;
+            let _protected = memory.as_ref().map(|memory| memory.protect(server.node()));
             let ready = server.node().clone();
             let outcome = tokio::select! {
                 () = signalled() => Ok(()),

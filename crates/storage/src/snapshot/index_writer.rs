@@ -19,7 +19,7 @@ const RECORD_BYTES_MAX: u64 = 96;
 /// What sorting the rows of an encrypted engine takes for each key.
 const SORT_BYTES: usize = size_of::<(u64, Entry<'_>)>();
 
-/// Takes the key and the content of a row, adds it to `TableDigest`, and writes it.
+/// Takes the key and the content of a row, adds the row to the digest, and writes it.
 pub(super) type PutRow<'a> = &'a mut dyn FnMut(&[u8], &[u8], &mut TableDigest) -> Result<()>;
 
 pub(super) struct IndexWriter {
@@ -54,6 +54,10 @@ impl IndexWriter {
         }
     }
 
+    pub fn bytes(&self) -> u64 {
+        self.tree.as_ref().map_or(0, |tree| tree.bytes() + tree.keys() * SORT_BYTES) as u64
+    }
+
     /// Adds a record that is newer than all others. Returns its key's previous metadata, while the index fits.
     pub fn add(&mut self, record: &Record) -> Option<KeyMeta> {
         let follows =
@@ -62,9 +66,8 @@ impl IndexWriter {
             self.complete_after = record.rev.main;
         }
         self.total_bytes += RECORD_BYTES_MAX + record.key.len() as u64;
-        let tree = self.tree.as_mut()?;
-        let before = tree.load(record);
-        if (tree.bytes() + tree.keys() * SORT_BYTES) as u64 > self.bytes_max {
+        let before = self.tree.as_mut()?.load(record);
+        if self.bytes() > self.bytes_max {
             self.tree = None;
         }
         before

@@ -108,6 +108,12 @@ impl Installer {
         self.index.bytes_max = bytes_max;
     }
 
+    /// The memory of the new index, and of writing its checkpoint.
+    #[doc(hidden)]
+    pub fn index_bytes(&self) -> u64 {
+        self.index.bytes()
+    }
+
     /// Adds the next record, in the order that [`Exporter::next`](crate::Exporter::next) returned them. Blocks on disk
     /// I/O.
     pub fn push(&mut self, record: Record) -> Result<()> {

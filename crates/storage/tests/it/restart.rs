@@ -228,6 +228,8 @@ fn a_row_holds_only_the_start_of_a_long_history_until_a_compaction_shortens_it()
     let store = with_hot_key(&engine);
     assert_eq!(longest_row_versions(&engine), ROW_VERSIONS_MAX);
     assert_eq!(restart(&engine, &store), 4 * ROW_VERSIONS_MAX);
+    assert!(lag(&store) >= 4 * ROW_VERSIONS_MAX, "the metric shows what a restart reads");
+    assert!(!store.checkpoint_is_worthwhile());
 
     let mut writer = store.writer();
     let compacted = Some(writer.revision());

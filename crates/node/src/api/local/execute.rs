@@ -92,7 +92,7 @@ impl LocalKeyspace {
         if ranges.is_empty() {
             return Ok(());
         }
-        let bytes_max = self.replica.resources.index_memory.tombstone_bytes_max();
+        let bytes_max = self.replica.resources.budget.room_beside_state() as u64;
         let store = self.group().state.store.metrics();
         if store.keys * size_of::<Record>() as u64 + store.index_bytes <= bytes_max {
             return Ok(());

@@ -62,7 +62,15 @@ impl Ledger {
     /// What clients and work may hold together: 3/8 of the memory, and down to 1/4 as the replicated state grows.
     pub fn bytes_max(&self) -> usize {
         let eighth = self.memory_bytes / 8;
-        (6 * eighth).saturating_sub(self.used[Use::State as usize]).clamp(2 * eighth, 3 * eighth)
+        let state_bytes = self.used[Use::State as usize] + self.used[Use::Copies as usize];
+        (6 * eighth).saturating_sub(state_bytes).clamp(2 * eighth, 3 * eighth)
+    }
+
+    /// See [`Budget::room_beside_state`](super::Budget::room_beside_state).
+    pub fn room_beside_state(&self) -> usize {
+        const BYTES_MIN: usize = 1 << 20;
+        let cap = self.caps[Use::State as usize];
+        cap.saturating_add(cap / 4).saturating_sub(self.used[Use::State as usize]).max(cap / 8).max(BYTES_MIN)
     }
 
     /// The bytes in a pool, and its present limit. Neither pool can take everything from the other.
@@ -96,6 +104,9 @@ impl Ledger {
         if total > amount_max && !purpose.may_be_oversized() {
             return Err(Shortage::TooLarge { amount: total, amount_max });
         }
+        if purpose == Use::Copies {
+            return self.check_copy(total, amount);
+        }
         let is_alone = self.used[purpose as usize] == held;
         if !is_alone && !self.is_within_cap(keyspace, claim) {
             return Err(Shortage::Cap);
@@ -110,6 +121,16 @@ impl Ledger {
             return Err(Shortage::Memory);
         }
         Ok(())
+    }
+
+    /// Whether a copy may grow by `amount`, to `total`.
+    fn check_copy(&self, total: usize, amount: usize) -> Result<(), Shortage> {
+        let amount_max = self.room_beside_state();
+        if total > amount_max {
+            return Err(Shortage::TooLarge { amount: total, amount_max });
+        }
+        let fits = self.used[Use::Copies as usize].saturating_add(amount) <= amount_max;
+        if fits && !self.is_short { Ok(()) } else { Err(Shortage::Memory) }
     }
 
     pub fn is_within_cap(&self, keyspace: Option<&Held>, Claim { purpose, amount, held, .. }: Claim) -> bool {

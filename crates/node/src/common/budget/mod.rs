@@ -5,10 +5,12 @@
 //! it ends, because its charge includes a small request and response.
 
 mod ledger;
+mod state;
 #[cfg(test)]
 mod tests;
 mod uses;
 
+pub(crate) use state::StateShare;
 pub use uses::{CALL_BYTES, Use};
 
 use crate::common::error::Error;

@@ -29,6 +29,10 @@ pub enum Use {
     Scans,
     /// Reads that take more than one step.
     LongReads,
+    /// Past states that are replayed from the backup.
+    Points,
+    /// The replicas that have a [`Self::State`].
+    Replicas,
 
     /// The buffers and state of connections and streams.
     Buffers,
@@ -58,6 +62,8 @@ pub enum Use {
     Jobs,
     /// Jobs that keep the member working. They do not wait for memory that clients hold, and one always fits.
     Repairs,
+    /// Temporary copies of a keyspace, for a restore or a read of the backup. They get what [`Self::State`] leaves.
+    Copies,
     /// Replicated state. It cannot be refused, and leaves less for the rest.
     State,
 }
@@ -123,7 +129,7 @@ impl Use {
             // These must not count against the share of the keyspace's users.
             Self::AnonymousCalls | Self::Logins => (0, Pool::None, Refused::Never, Sharing::HalfOfRest),
             Self::AnonymousRequests => (0, Pool::None, Refused::Never, Sharing::HalfOfRest),
-            Self::Scans | Self::LongReads => (0, Pool::None, Refused::Never, Sharing::AllButOne),
+            Self::Scans | Self::LongReads | Self::Points => (0, Pool::None, Refused::Never, Sharing::AllButOne),
             Self::Buffers | Self::Watchers => (1, Pool::Clients, Refused::Always, Sharing::Common),
             Self::Requests => (1, Pool::Clients, Refused::UnlessAlone, Sharing::HalfOfRest),
             Self::WatchEvents | Self::WatchBacklog => (1, Pool::Work, Refused::Always, Sharing::HalfOfRest),
@@ -134,7 +140,7 @@ impl Use {
             Self::LargeProposals => (0, Pool::None, Refused::Never, Sharing::Separate),
             Self::Jobs => (1, Pool::Work, Refused::Always, Sharing::Common),
             Self::Repairs => (1, Pool::Work, Refused::Never, Sharing::Common),
-            Self::State => (0, Pool::None, Refused::Never, Sharing::Common),
+            Self::Replicas | Self::Copies | Self::State => (0, Pool::None, Refused::Never, Sharing::Common),
         };
         Rule { unit_bytes, pool, refused, sharing }
     }

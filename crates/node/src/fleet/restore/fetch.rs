@@ -5,9 +5,8 @@
 use super::continuation::Continuation;
 use super::error::RestoreError;
 use super::points::{Job, Points, Replayed, Wanted};
-use super::staging::Files;
+use super::staging::{Files, copy_config};
 use super::uploads::Uploads;
-use crate::common::config::Config;
 use crate::common::error::Error;
 use crate::common::ids::KeyspaceId;
 use crate::common::keyspace_kind::KeyspaceKind;
@@ -93,8 +92,8 @@ impl ArchiveAccess {
             keyspace: replica.group.state.keyspace_id,
             moments,
             now_ms: self.storage.env.wall_clock_ms(),
-            point_bytes: Job::memory_bytes(replica),
-            bytes_max: replica.resources.index_memory.tombstone_bytes_max(),
+            point_bytes: Job::memory_bytes(&self.storage.config, replica),
+            budget: &replica.resources.client_budget,
         };
         self.points.replay(wanted, job).await
     }
@@ -157,7 +156,7 @@ impl ArchiveAccess {
         let dir = &self.dir;
         let data_dir = dir.join(format!("{:016x}", env.random_u64()));
         let (files, _) = blocking(|| Files::create(env, dir, data_dir.clone())).map_err(Error::fatal)?;
-        let config = Config { data_dir, engine: self.storage.config.engine, ..Config::default() };
+        let config = copy_config(&self.storage.config, data_dir, self.storage.config.tail_bytes_max);
         let replica = self
             .replicas
             .of_keyspace(KeyspaceId::new(keyspace.id.get()))

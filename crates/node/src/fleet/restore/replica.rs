@@ -61,7 +61,7 @@ async fn create_first(
     let id = restore.replica_id;
     // Makes the first leader use a new term.
     let new_term = |revision: i64| Term::new(first_term(revision.unsigned_abs(), storage.env.wall_clock_ms()));
-    let Some(Staged { store, files: staged }) = uploads.take(restore.upload_id) else {
+    let Some(Staged { store, files: staged, .. }) = uploads.take(restore.upload_id) else {
         let copy = blocking(|| prepare_copy(storage, record, restore))?.ok_or(RestoreError::Interrupted)?;
         begin_log(storage, id, new_term(copy.revision.get()), storage.member).await?;
         return blocking(|| create_from_copy(storage, record, id, copy));

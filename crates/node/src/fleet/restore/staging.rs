@@ -5,6 +5,7 @@
 //! saved.
 
 use crate::cluster::catalog::Catalog;
+use crate::common::budget::{Charge, Shortage, Use};
 use crate::common::config::Config;
 use crate::common::error::Error;
 use crate::common::migration;
@@ -86,6 +87,18 @@ impl Limits {
     }
 }
 
+/// The configuration of a temporary engine on a member with the configuration `member`.
+pub(super) fn copy_config(member: &Config, data_dir: PathBuf, tail_bytes_max: usize) -> Config {
+    let mut config = Config { data_dir, engine: member.engine, tail_bytes_max, ..Config::default() };
+    config.options.memory_bytes = member.options.memory_bytes;
+    config
+}
+
+/// Raises a charge of [`Use::Copies`] to `bytes`. Fails while the member is short of memory, even if it is that high.
+pub(super) fn grow_copy(memory: &Charge, bytes: usize) -> Result<(), Shortage> {
+    memory.try_add(bytes.saturating_sub(memory.amount()))
+}
+
 /// Whether temporary files beside `store` must stop growing. That is well before keyspaces would raise NOSPACE.
 pub(super) fn is_disk_low(store: &Store) -> quorate_storage::Result<bool> {
     Ok(store.engine_disk()?.is_some_and(|disk| disk.free_bytes < 2 * disk.reserve_bytes()))
@@ -93,6 +106,14 @@ pub(super) fn is_disk_low(store: &Store) -> quorate_storage::Result<bool> {
 
 fn disk_error(error: impl Display) -> KeyspaceError {
     KeyspaceError::Upload(format!("cannot store the backup: {error}"))
+}
+
+fn memory_error(shortage: Shortage) -> KeyspaceError {
+    let remedy = match shortage {
+        Shortage::TooLarge { .. } => "give it more",
+        Shortage::Cap | Shortage::Memory => "retry later",
+    };
+    KeyspaceError::Upload(format!("the member lacks the memory for the keys of the backup; {remedy}"))
 }
 
 /// A snapshot that is being received.
@@ -106,6 +127,8 @@ pub(super) struct Spool {
     received_bytes: u64,
     stored_bytes: u64,
     files: Files,
+    /// For the index, whose size is known only as it is built.
+    memory: Charge,
 }
 
 /// A complete engine. Its membership is empty, because the replica has no ID yet.
@@ -113,6 +136,8 @@ pub(crate) struct Staged {
     pub store: Arc<Store>,
     /// After the store, so that the engine is closed before its files are deleted.
     pub(super) files: Files,
+    /// The memory of the store.
+    pub(super) _memory: Charge,
 }
 
 impl Spool {
@@ -139,7 +164,8 @@ impl Spool {
         let (files, file) = Files::create(&storage.env, dir, config.data_dir.clone()).map_err(disk_error)?;
         let cipher = SpoolCipher::new(SNAPSHOT_CONTEXT).map_err(disk_error)?;
         let ciphers = storage.ciphers.clone();
-        Ok(Self { request, config, ciphers, limits, cipher, file, received_bytes: 0, stored_bytes: 0, files })
+        let memory = cluster.options.budget.empty(Use::Copies);
+        Ok(Self { request, config, ciphers, limits, cipher, file, received_bytes: 0, stored_bytes: 0, files, memory })
     }
 
     pub fn write(&mut self, data: &[u8]) -> Result<(), KeyspaceError> {
@@ -174,7 +200,7 @@ impl Spool {
         store.engine_usage().map_err(disk_error)?;
         self.limits.check(store.last_uncompressed_bytes())?;
         self.file.set_len(0).map_err(disk_error)?;
-        Ok(Staged { store, files: self.files })
+        Ok(Staged { store, files: self.files, _memory: self.memory })
     }
 
     fn install(&self, is_canceled: impl Fn() -> bool) -> Result<Arc<Store>, KeyspaceError> {
@@ -201,6 +227,7 @@ impl Spool {
                 checked_bytes = loaded_bytes;
             }
             file.install(records, &mut installer)?;
+            grow_copy(&self.memory, installer.index_bytes() as usize).map_err(memory_error)?;
         }
         let mut meta = file.finish()?.0.with_times(&self.request.revision_times);
         // The alarms name the old members. Without a version, no replica serves before the keyspace's setup.

@@ -8,12 +8,11 @@ mod compressor;
 mod defragmenter;
 mod disk_capacity;
 mod flush_turns;
-mod index_memory;
 mod space_monitor;
+mod state_size;
 mod write_back;
 
 pub(crate) use flush_turns::FlushTurns;
-pub(crate) use index_memory::IndexMemory;
 pub(super) use write_back::WRITE_BACK_BYTES;
 
 use crate::common::DISK_FULL_BACKOFF;
@@ -74,19 +73,13 @@ pub(crate) struct Maintenance {
 }
 
 impl Maintenance {
-    pub(crate) fn new(
-        group: &Arc<Group>,
-        wal: Wal,
-        index_memory: &Arc<IndexMemory>,
-        options: MaintenanceOptions,
-        stop: Arc<Notify>,
-    ) -> Self {
+    pub(crate) fn new(group: &Arc<Group>, wal: Wal, options: MaintenanceOptions, stop: Arc<Notify>) -> Self {
         let now = Instant::now();
         Self {
             group: Arc::downgrade(group),
             state: group.state.clone(),
             liveness: group.raft.liveness(),
-            space: SpaceMonitor::new(group, wal.clone(), index_memory.share()),
+            space: SpaceMonitor::new(group, wal.clone()),
             compactor: Compactor::new(group.state.store.clone(), &options, now),
             compressor: Compressor::new(group, wal),
             write_back: WriteBack::new(group.state.clone(), options, now),

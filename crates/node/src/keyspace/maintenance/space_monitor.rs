@@ -1,7 +1,8 @@
 //! Monitors this member's disks and index memory, and raises or clears its NOSPACE alarm.
 
 use super::disk_capacity::{Capacity, DiskUsage};
-use super::index_memory::{IndexShare, tombstone_allowance};
+use super::state_size::TableSizes;
+use crate::common::budget::StateShare;
 use crate::keyspace::quota::{HYSTERESIS_PERCENT, SpaceStatus};
 use crate::keyspace::{Group, GroupState};
 use quorate_core::Command;
@@ -16,7 +17,8 @@ pub(super) struct SpaceMonitor {
     wal: Wal,
     /// The node's runtime, on which alarms are proposed. Maintenance has a thread of its own.
     handle: tokio::runtime::Handle,
-    index_memory: IndexShare,
+    memory: StateShare,
+    table_sizes: TableSizes,
     /// Whether the last write to the engine failed for lack of space.
     engine_full: bool,
     /// As of the last check; `None` before the first.
@@ -33,7 +35,7 @@ pub(super) struct SpaceMonitor {
 }
 
 impl SpaceMonitor {
-    pub(super) fn new(group: &Arc<Group>, wal: Wal, index_memory: IndexShare) -> Self {
+    pub(super) fn new(group: &Arc<Group>, wal: Wal) -> Self {
         let recovery_index = group.log.state().last.map_or(0, |(_, index)| index);
         // An alarm that is raised now, or will be during replay, dates from before this start.
         group.space.record_alarm(group.state.store.alarms().contains(&group.no_space_alarm()), true);
@@ -43,7 +45,8 @@ impl SpaceMonitor {
             store: group.state.store.clone(),
             wal,
             handle: tokio::runtime::Handle::current(),
-            index_memory,
+            memory: group.options.budget.state_share(),
+            table_sizes: TableSizes::default(),
             engine_full: false,
             capacity: None,
             peak_bytes: 0,
@@ -128,7 +131,7 @@ impl SpaceMonitor {
         let Some(raise) = group.space.decide(status) else { return Ok(()) };
         let command = if raise { Command::AlarmActivate(alarm) } else { Command::AlarmDeactivate(alarm) };
         if raise {
-            let resource = if has_memory { "disk space" } else { "memory for keys and leases" };
+            let resource = if has_memory { "disk space" } else { "memory for keys, leases and users" };
             tracing::error!("out of {resource}; raising NOSPACE and rejecting writes until some is freed");
             group.space.claim_alarm(None);
         } else if group.is_relieved() {
@@ -180,16 +183,15 @@ impl SpaceMonitor {
         Ok(capacity.accepts_puts(free, is_raised))
     }
 
-    /// Whether the key index and the leases are within their memory limit.
+    /// Whether the key index, the leases, the users and the roles are within their memory limit.
     fn has_memory(&mut self, is_raised: bool) -> bool {
-        /// A lease's rows, its timers on a leader, and its part of the copy that a snapshot takes.
-        const LEASE_BYTES: u64 = 400;
-        let metrics = self.store.metrics();
-        let lease_bytes = metrics.leases * LEASE_BYTES;
-        let max = self.index_memory.update(metrics.index_bytes + lease_bytes);
+        let index_bytes = self.store.metrics().index_bytes;
+        let table_bytes = self.table_sizes.bytes(&self.store) as u64;
+        let max = self.memory.update((index_bytes + table_bytes) as usize) as u64;
         let margin = if is_raised { max / 100 * HYSTERESIS_PERCENT } else { 0 };
-        // An expiry cannot be rejected as a large delete is, so a lease must stop growing while its tombstones fit.
-        let excess = (lease_bytes + self.store.largest_revocation_bytes()).saturating_sub(tombstone_allowance(max));
-        metrics.index_bytes + excess < max - margin
+        // The tables first use the quarter beyond the limit, which is also for tombstones. An expiry cannot be rejected
+        // as a large delete is, so a lease must stop growing while its tombstones fit.
+        let excess = (table_bytes + self.store.largest_revocation_bytes()).saturating_sub(max / 4);
+        index_bytes + excess < max - margin
     }
 }

@@ -1,20 +1,22 @@
 //! Replays one point, without taking the CPU, disk space or memory that the member needs for serving.
 
-use super::{Period, Replayed};
+use super::{NO_MEMORY, Period, Place, Replayed};
+use crate::common::budget::Charge;
 use crate::common::config::Config;
 use crate::env::{Env, blocking, bulkhead};
-use crate::fleet::restore::staging::{Files, Staged, is_disk_low};
+use crate::fleet::restore::staging::{Files, Staged, copy_config, grow_copy, is_disk_low};
 use crate::fleet::storage::ReplicaStorage;
 use crate::replica::Replica;
 use crate::snapshot::archive_reader::{
     ArchiveError, ArchiveReader, ArchivedLog, Incarnation, Moment, NO_BACKUP, PointError,
 };
-use crate::snapshot::replay::BaseInstall;
+use crate::snapshot::replay::{BaseInstall, cache_bytes};
 use quorate_core::View;
 use quorate_crypto::Keyring;
 use quorate_proto::quorate_v1::ReplayProgress;
 use quorate_storage::Store;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use std::task::Poll;
 use std::time::Duration;
@@ -28,6 +30,8 @@ const STEP: Duration = Duration::from_millis(40);
 const HISTORY_BYTES_MAX: u64 = 2 << 30;
 
 const WRITE_BUFFER_BYTES: usize = 8 << 20;
+/// The part of the backup that is being read, and its content once it is decoded.
+const READING_BYTES: usize = 12 << 20;
 
 const BEFORE_ITS_DATA: &str =
     "the backup shows that it was still new, or that `migrate` was still copying into it; give a revision instead";
@@ -57,10 +61,19 @@ fn unreadable(error: impl Into<ArchiveError>) -> PointError {
     PointError::Unreadable(error.into())
 }
 
+fn write_buffer_bytes(config: &Config) -> usize {
+    config.within_memory(WRITE_BUFFER_BYTES, 128)
+}
+
+/// What a replay takes besides its index. A write-back encodes the write buffer, and then encrypts it.
+fn buffer_bytes(config: &Config) -> usize {
+    3 * write_buffer_bytes(config) + 2 * cache_bytes(config) + config.read_ahead_bytes() + READING_BYTES
+}
+
 impl Job {
-    /// The memory of a second index of the size that the keyspace has now, and of the copy's write buffer.
-    pub fn memory_bytes(replica: &Replica) -> u64 {
-        replica.group.state.store.metrics().index_bytes + WRITE_BUFFER_BYTES as u64
+    /// The memory of a replay whose index has the size that the keyspace has now. A larger one asks for more as it grows.
+    pub fn memory_bytes(member: &Config, replica: &Replica) -> usize {
+        replica.group.state.store.metrics().index_bytes as usize + buffer_bytes(member)
     }
 
     pub fn new(
@@ -80,24 +93,19 @@ impl Job {
             readers,
             env: storage.env.clone(),
             dir: dir.to_owned(),
-            config: Config {
-                data_dir,
-                engine: storage.config.engine,
-                tail_bytes_max: WRITE_BUFFER_BYTES,
-                ..Config::default()
-            },
+            config: copy_config(&storage.config, data_dir, write_buffer_bytes(&storage.config)),
             keyring: storage.config.options.encryption.clone(),
             neighbour: Arc::downgrade(store),
         }
     }
 
     /// Holds `turn` during the replay, and reports the progress to `state`.
-    pub async fn run(mut self, turn: &Mutex<()>, state: &watch::Sender<Replayed>) -> Replayed {
+    pub(super) async fn run(mut self, place: Place, turn: &Mutex<()>, state: &watch::Sender<Replayed>) -> Replayed {
         let work = async {
             let log = self.find_log().await?;
             let _turn = turn.lock().await;
             tracing::info!(keyspace = self.name, point = ?self.moment, "replaying the backup to read the past");
-            self.replay(log.as_ref(), state).await
+            self.replay(log.as_ref(), place, state).await
         };
         match bulkhead::run_async(Box::pin(work)).await.unwrap_or_else(|panicked| Err(unreadable(panicked))) {
             Ok(period) => {
@@ -127,25 +135,39 @@ impl Job {
         Err(first_error.unwrap_or_else(|| refused(NO_BACKUP)))
     }
 
-    async fn replay(&self, log: &dyn ArchivedLog, state: &watch::Sender<Replayed>) -> Result<Period, PointError> {
+    async fn replay(
+        &self,
+        log: &dyn ArchivedLog,
+        place: Place,
+        state: &watch::Sender<Replayed>,
+    ) -> Result<Period, PointError> {
+        let Place { count, memory } = place;
         self.check_room()?;
         let create = || Files::create(&self.env, &self.dir, self.config.data_dir.clone());
         let (files, _) = blocking(create).map_err(unreadable)?;
         let disk = self.neighbour.upgrade().and_then(|store| store.last_engine_disk());
         let history_bytes_max = disk.map_or(HISTORY_BYTES_MAX, |disk| HISTORY_BYTES_MAX.min(disk.free_bytes / 4));
+        // Kept revisions stay in the index, where each can take twice the size of its entry.
+        let history_bytes_max = history_bytes_max.min(memory.budget().room_beside_state() as u64 / 2);
+        let index_bytes = Arc::new(AtomicU64::new(0));
         let begin = |header: &[u8]| {
             let install = BaseInstall::new(&self.config, self.keyring.as_ref(), self.env.clone(), header)?;
-            Ok(install.keeping_history(history_bytes_max))
+            Ok(install.keeping_history(history_bytes_max).reporting_index_bytes(index_bytes.clone()))
         };
         let mut replay = log.replay(Box::new(begin), Box::new(|_, _, _| {}));
         let mut replay = loop {
             let began = Instant::now();
-            let step = std::future::poll_fn(|task| match blocking(|| replay.as_mut().poll(task)) {
-                Poll::Pending if began.elapsed() < STEP => Poll::Pending,
-                outcome => Poll::Ready(outcome),
+            let step = std::future::poll_fn(|task| {
+                if let Err(error) = self.check_memory(&memory, index_bytes.load(Relaxed)) {
+                    return Poll::Ready(Poll::Ready(Err(error)));
+                }
+                match blocking(|| replay.as_mut().poll(task)) {
+                    Poll::Pending if began.elapsed() < STEP => Poll::Pending,
+                    outcome => Poll::Ready(outcome.map_err(unreadable)),
+                }
             });
             if let Poll::Ready(outcome) = step.await {
-                break outcome.map_err(unreadable)?;
+                break outcome?;
             }
             let mut progress = ReplayProgress::default();
             (progress.done_bytes, progress.total_bytes) = log.progress();
@@ -159,12 +181,17 @@ impl Job {
         let is_time = matches!(self.moment, Moment::TimeMillis(_));
         let (view, first) =
             replay.take_history().ok_or_else(|| refused(if is_time { BEFORE_ITS_DATA } else { MADE_UP }))?;
-        let engine = Staged { store: blocking(|| replay.into_store()).map_err(unreadable)?, files };
-        let period = Period { view, first, _engine: engine };
+        let store = blocking(|| replay.into_store()).map_err(unreadable)?;
+        memory.resize(store.metrics().index_bytes as usize + 2 * cache_bytes(&self.config));
+        let period = Period { view, first, _engine: Staged { store, files, _memory: memory }, _place: count };
         if is_time && !period.has_times_at(period.view.revision()) {
             return Err(refused(BEFORE_ITS_DATA));
         }
         Ok(period)
+    }
+
+    fn check_memory(&self, memory: &Charge, index_bytes: u64) -> Result<(), PointError> {
+        grow_copy(memory, index_bytes as usize + buffer_bytes(&self.config)).map_err(|_| refused(NO_MEMORY))
     }
 
     fn check_room(&self) -> Result<(), PointError> {

@@ -8,6 +8,7 @@ mod period;
 pub(super) use job::Job;
 pub(crate) use period::Period;
 
+use crate::common::budget::{Budget, Charge, Use};
 use crate::common::ids::KeyspaceId;
 use crate::env::blocking;
 use crate::snapshot::archive_reader::Moment;
@@ -19,12 +20,9 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-/// The most points on one member, and of one keyspace there. Further callers wait.
-const POINTS_MAX: usize = 3;
-const KEYSPACE_POINTS_MAX: usize = 2;
 /// A point is deleted after this long without a call. It outlasts the pause in which a user reads the last answer.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
-/// The same, if another point is waiting for its place.
+/// The same, if another point is waiting for its place, or the member is short of memory.
 const CONTENDED_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a call waits before it returns the progress.
 const CALL_WAIT: Duration = Duration::from_millis(500);
@@ -47,9 +45,30 @@ pub(super) struct Wanted<'a> {
     /// In the order in which they are replayed. A replay often keeps the moments shortly before its own.
     pub moments: &'a [Moment],
     pub now_ms: u64,
-    /// The memory that each point takes, and that all of the member's points may take.
-    pub point_bytes: u64,
-    pub bytes_max: u64,
+    /// The memory that each point takes.
+    pub point_bytes: usize,
+    /// The keyspace's share.
+    pub budget: &'a Budget,
+}
+
+impl Wanted<'_> {
+    /// The number of points that the member has memory for, once all others are deleted.
+    fn points_max(&self) -> usize {
+        if self.budget.is_short() { 0 } else { self.budget.room_beside_state() / self.point_bytes }
+    }
+}
+
+/// What one point holds of the budget, until its engine is deleted.
+struct Place {
+    count: Charge,
+    memory: Charge,
+}
+
+impl Place {
+    fn try_take(Wanted { budget, point_bytes, .. }: Wanted<'_>) -> Option<Self> {
+        let count = budget.try_charge(Use::Points, 1).ok()?;
+        Some(Self { count, memory: budget.try_charge(Use::Copies, point_bytes).ok()? })
+    }
 }
 
 #[derive(Default)]
@@ -63,10 +82,9 @@ pub(super) struct Points {
 struct Slot {
     keyspace: KeyspaceId,
     moment: Moment,
-    bytes: u64,
     state: watch::Receiver<Replayed>,
     /// Present until the replay starts.
-    unstarted: Option<watch::Sender<Replayed>>,
+    unstarted: Option<(watch::Sender<Replayed>, Place)>,
     last_call: Instant,
 }
 
@@ -103,7 +121,7 @@ impl Points {
     /// Gives each moment a slot, as far as an idle member has the memory for that. Otherwise returns false and renews no
     /// slot, so that two callers never hold what the other waits for.
     fn reserve(&self, wanted: Wanted<'_>) -> bool {
-        let Wanted { keyspace, now_ms, point_bytes, bytes_max, .. } = wanted;
+        let Wanted { keyspace, now_ms, .. } = wanted;
         let mut slots = self.slots.lock();
         let mut held = Vec::new();
         let mut missing = Vec::new();
@@ -117,22 +135,16 @@ impl Points {
             }
         }
         held.dedup();
-        let points_max = usize::try_from(bytes_max / point_bytes).unwrap_or(usize::MAX);
-        missing.truncate(points_max.saturating_sub(held.len()));
-        let of_keyspace = slots.iter().filter(|slot| slot.keyspace == keyspace).count();
-        let bytes = slots.iter().map(|slot| slot.bytes).sum::<u64>() + point_bytes * missing.len() as u64;
-        let has_room = slots.len() + missing.len() <= POINTS_MAX
-            && of_keyspace + missing.len() <= KEYSPACE_POINTS_MAX
-            && bytes <= bytes_max;
-        if !missing.is_empty() && !has_room {
+        missing.truncate(wanted.points_max().saturating_sub(held.len()));
+        let Some(places) = missing.iter().map(|_| Place::try_take(wanted)).collect::<Option<Vec<_>>>() else {
             slots.retain(|slot| slot.last_call.elapsed() < CONTENDED_IDLE_TIMEOUT);
             return false;
-        }
+        };
         let last_call = Instant::now();
         held.into_iter().for_each(|index| slots[index].last_call = last_call);
-        slots.extend(missing.into_iter().map(|moment| {
+        slots.extend(missing.into_iter().zip(places).map(|(moment, place)| {
             let (sender, state) = watch::channel(Replayed::Pending(ReplayProgress::default()));
-            Slot { keyspace, moment, bytes: point_bytes, state, unstarted: Some(sender), last_call }
+            Slot { keyspace, moment, state, unstarted: Some((sender, place)), last_call }
         }));
         true
     }
@@ -147,15 +159,15 @@ impl Points {
                 return ready;
             }
             let Some(slot) = slots.iter_mut().find(|slot| is_own(slot) && slot.moment == moment) else {
-                let fits = wanted.point_bytes * wanted.moments.len() as u64 <= wanted.bytes_max;
+                let fits = wanted.moments.len() <= wanted.points_max();
                 return if fits {
                     Replayed::Pending(ReplayProgress::default())
                 } else {
                     Replayed::Failed(NO_MEMORY.into())
                 };
             };
-            if let Some(sender) = slot.unstarted.take() {
-                tokio::spawn(self.clone().run(job(moment), sender));
+            if let Some((sender, place)) = slot.unstarted.take() {
+                tokio::spawn(self.clone().run(job(moment), place, sender));
             }
             slot.state.clone()
         };
@@ -168,9 +180,10 @@ impl Points {
         outcome
     }
 
-    async fn run(self: Arc<Self>, job: Job, state: watch::Sender<Replayed>) {
+    async fn run(self: Arc<Self>, job: Job, place: Place, state: watch::Sender<Replayed>) {
+        let budget = place.memory.budget().clone();
         let mut replay = Box::pin(async {
-            state.send_replace(job.run(&self.turn, &state).await);
+            state.send_replace(job.run(place, &self.turn, &state).await);
             std::future::pending::<()>().await;
         });
         loop {
@@ -178,7 +191,8 @@ impl Points {
                 biased;
                 () = state.closed() => break,
                 () = sleep(CONTENDED_IDLE_TIMEOUT) => {
-                    self.slots.lock().retain(|slot| slot.last_call.elapsed() < IDLE_TIMEOUT);
+                    let timeout = if budget.is_short() { CONTENDED_IDLE_TIMEOUT } else { IDLE_TIMEOUT };
+                    self.slots.lock().retain(|slot| slot.last_call.elapsed() < timeout);
                 }
                 () = &mut replay => {}
             }
@@ -192,35 +206,62 @@ impl Points {
 mod tests {
     use super::*;
 
-    fn reserve(points: &Points, revisions: &[i64], bytes_max: u64) -> bool {
-        let moments: Vec<_> = revisions.iter().map(|revision| Moment::Revision(Revision::new(*revision))).collect();
-        points.reserve(Wanted {
-            keyspace: KeyspaceId::DEFAULT,
-            moments: &moments,
-            now_ms: 0,
-            point_bytes: 10,
-            bytes_max,
-        })
+    const POINT_BYTES: usize = 10 << 20;
+
+    /// A keyspace's share of a budget with the memory for this many points.
+    fn budget(points: usize) -> Budget {
+        Budget::new(None).with_cap(Use::Points, 3).with_cap(Use::State, points * POINT_BYTES / 5 * 4).keyspace("a")
+    }
+
+    fn moments(revisions: &[i64]) -> Vec<Moment> {
+        revisions.iter().map(|revision| Moment::Revision(Revision::new(*revision))).collect()
+    }
+
+    fn wanted<'a>(moments: &'a [Moment], budget: &'a Budget) -> Wanted<'a> {
+        Wanted { keyspace: KeyspaceId::DEFAULT, moments, now_ms: 0, point_bytes: POINT_BYTES, budget }
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_caller_gets_all_of_its_places_or_holds_none() {
-        let points = Points::default();
-        assert!(reserve(&points, &[4, 1], 100));
-        assert!(!reserve(&points, &[4, 2], 100));
+        let (points, budget) = (Points::default(), budget(10));
+        let reserve = |revisions: &[i64]| points.reserve(wanted(&moments(revisions), &budget));
+        assert!(reserve(&[4, 1]));
+        assert!(!reserve(&[4, 2]));
         sleep(CONTENDED_IDLE_TIMEOUT / 2).await;
-        assert!(!reserve(&points, &[4, 2], 100));
+        assert!(!reserve(&[4, 2]));
         sleep(CONTENDED_IDLE_TIMEOUT / 2).await;
-        assert!(!reserve(&points, &[4, 2], 100));
+        assert!(!reserve(&[4, 2]));
         assert!(points.slots.lock().is_empty(), "the waiting caller has renewed nothing");
-        assert!(reserve(&points, &[4, 2], 100));
+        assert!(reserve(&[4, 2]));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn two_diffs_never_hold_one_place_each() {
+        let (points, budget) = (Points::default(), budget(10));
+        assert!(points.reserve(wanted(&moments(&[9]), &budget)));
+        for diff in [[4, 1], [5, 2]] {
+            assert!(!points.reserve(wanted(&moments(&diff), &budget)));
+            assert_eq!((budget.used(Use::Points), budget.used(Use::Copies)), (1, POINT_BYTES));
+        }
     }
 
     #[tokio::test(start_paused = true)]
     async fn points_share_the_memory() {
-        let points = Points::default();
-        assert!(reserve(&points, &[1], 15));
-        assert!(!reserve(&points, &[2], 15));
-        assert!(reserve(&points, &[2], 20));
+        for (fitting, has_second) in [(1, false), (2, true)] {
+            let (points, budget) = (Points::default(), budget(fitting));
+            assert!(points.reserve(wanted(&moments(&[1]), &budget)));
+            assert_eq!(points.reserve(wanted(&moments(&[2]), &budget)), has_second);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_point_is_refused_if_it_can_never_fit_or_the_member_is_short() {
+        let short = budget(10);
+        short.set_short(true);
+        for budget in [budget(0), short] {
+            let points = Arc::new(Points::default());
+            let outcomes = points.replay(wanted(&moments(&[1]), &budget), |_| panic!("a replay has started")).await;
+            assert!(matches!(&outcomes[..], [Replayed::Failed(reason)] if reason == NO_MEMORY));
+        }
     }
 }

@@ -1,5 +1,6 @@
 //! [`Period`]: the result of a replay, which answers for every revision that it has kept.
 
+use crate::common::budget::Charge;
 use crate::common::migration;
 use crate::fleet::restore::staging::Staged;
 use crate::snapshot::archive_reader::Moment;
@@ -12,6 +13,7 @@ pub(crate) struct Period {
     pub first: Revision,
     /// After the view, so that the engine is closed before its files are deleted.
     pub(super) _engine: Staged,
+    pub(super) _place: Charge,
 }
 
 impl Period {

@@ -1,0 +1,54 @@
+//! Estimates the memory of a replica's leases, users and roles.
+
+use quorate_core::auth::Role;
+use quorate_core::{AuthState, KeyRange};
+use quorate_storage::Store;
+
+/// A lease's rows, its timers on a leader, and its part of the copy that a snapshot takes.
+const LEASE_BYTES: usize = 400;
+/// A user, a role, or a user's membership of a role, without its name.
+const ITEM_BYTES: usize = 256;
+/// A permission without its keys. Each user of a role has it again, for reading and for writing.
+const PERMISSION_BYTES: usize = 80;
+
+#[derive(Default)]
+pub(super) struct TableSizes {
+    /// The revision of the users and roles that were last measured.
+    auth_revision: u64,
+    auth_bytes: usize,
+}
+
+impl TableSizes {
+    pub fn bytes(&mut self, store: &Store) -> usize {
+        let auth = store.auth();
+        if auth.revision() != self.auth_revision {
+            *self = Self { auth_revision: auth.revision(), auth_bytes: auth_bytes(&auth) };
+        }
+        store.lease_count() * LEASE_BYTES + self.auth_bytes
+    }
+}
+
+fn auth_bytes(auth: &AuthState) -> usize {
+    let permission_bytes = |role: &Role| role.permissions.len() * PERMISSION_BYTES;
+    let mut copied_bytes = 0;
+    let mut key_bytes = 0;
+    for (name, role) in auth.roles() {
+        copied_bytes += ITEM_BYTES + name.len() + permission_bytes(role);
+        key_bytes += role.permissions.iter().map(|permission| range_bytes(&permission.range)).sum::<usize>();
+    }
+    for (name, user) in auth.users() {
+        copied_bytes += ITEM_BYTES + 2 * name.len();
+        for role in &user.roles {
+            copied_bytes += ITEM_BYTES + role.len() + 2 * auth.roles().get(role).map_or(0, permission_bytes);
+        }
+    }
+    // A change copies all but the keys while a request still uses the previous state.
+    2 * copied_bytes + key_bytes
+}
+
+fn range_bytes(range: &KeyRange) -> usize {
+    match range {
+        KeyRange::Single(start) | KeyRange::From { start } => start.len(),
+        KeyRange::Interval { start, end } => start.len() + end.len(),
+    }
+}
