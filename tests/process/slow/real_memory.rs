@@ -1,17 +1,17 @@
 //! A member's real use of memory, against the limit that it is given. Quorate only.
 
+use quorate_client::ConnectOptions;
 use quorate_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest};
 use quorate_proto::quorate_v1::MemberReportRequest;
-use quorate_testkit::wait::eventually;
-use quorate_tests::client::{Client, bytes, prefix_end};
+use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
+use quorate_tests::client::{bytes, prefix_end};
 use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::quorate::Quorate;
 
 use crate::compression::{incompressible, wait_for_log};
 
-async fn is_short(client: &Client) -> bool {
-    let report = client.quorate().member_report(MemberReportRequest::default()).await;
-    report.expect("a report").into_inner().is_short_of_memory
+async fn is_short(client: &quorate_client::Client) -> bool {
+    client.diagnostics().member_report(MemberReportRequest::default()).await.expect("a report").is_short_of_memory
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -23,11 +23,13 @@ async fn memory_that_nothing_counts_makes_a_member_short_until_it_is_freed() {
     let spec = ClusterSpec::new(1).flag("--memory-mib=96").flag("--storage-engine=memory").flag("--compression=false");
     let Some(cluster) = Cluster::start(spec).await else { return };
     let client = cluster.client(0);
+    let options = ConnectOptions::new().timeout(WAIT_TIMEOUT);
+    let monitor = quorate_client::Client::connect(cluster.endpoints(), options).await.expect("a connection");
     let value = incompressible(VALUE_BYTES);
-    assert!(!is_short(&client).await);
+    assert!(!is_short(&monitor).await);
     for number in 0..MEMORY_BYTES / VALUE_BYTES {
         client.put(&format!("key/{number}"), &value).await.expect("a put");
-        if is_short(&client).await {
+        if is_short(&monitor).await {
             break;
         }
     }
@@ -37,5 +39,64 @@ async fn memory_that_nothing_counts_makes_a_member_short_until_it_is_freed() {
     client.kv().delete_range(delete).await.expect("a delete");
     let revision = client.put("small", "value").await.expect("a small write");
     client.kv().compact(CompactionRequest { revision, physical: true }).await.expect("a compaction");
-    eventually("the shortage to end", async || !is_short(&client).await).await;
+    eventually("the shortage to end", async || !is_short(&monitor).await).await;
+}
+
+mod nightly {
+    use super::*;
+    use quorate_proto::etcdserverpb::request_op::Request;
+    use quorate_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
+    use quorate_tests::engine_tests;
+    use quorate_tests::engines::Engines;
+
+    engine_tests! {
+        a_member_at_its_limit_catches_up_restarts_and_compacts: redb sled;
+    }
+
+    /// The keys share no prefix, so the index really takes what it counts.
+    fn new_keys() -> TxnRequest {
+        let put = |_| PutRequest { key: bytes(&incompressible(1000)), ..PutRequest::default() };
+        let puts = (0..100).map(put).map(|put| RequestOp { request: Some(Request::RequestPut(put)) });
+        TxnRequest { success: puts.collect(), ..TxnRequest::default() }
+    }
+
+    async fn a_member_at_its_limit_catches_up_restarts_and_compacts(engines: Engines) {
+        const BATCHES_BEFORE_THE_LIMIT: usize = 600;
+        let Some(_) = Quorate::find() else { return };
+        let spec = ClusterSpec::new(3).on(engines).with_memory_limit(128).flag("--wal-keep-bytes=131072");
+        let Some(mut cluster) = Cluster::start(spec.flag("--wal-segment-bytes=1048576")).await else { return };
+        let leader = cluster.wait_leader().await;
+        let (client, lagging) = (cluster.client(leader), (leader + 1) % 3);
+        for _ in 0..BATCHES_BEFORE_THE_LIMIT {
+            client.kv().txn(new_keys()).await.expect("new keys");
+        }
+        cluster.wait_member_serving(lagging).await;
+        cluster.kill9(lagging);
+        // Enough for the leader to purge the log that the other member needs.
+        for _ in 0..200 {
+            client.put("large", &incompressible(200_000)).await.expect("a put");
+        }
+        let refusal = eventually("the limit", async || {
+            for _ in 0..100 {
+                if let Err(status) = client.kv().txn(new_keys()).await {
+                    return Some(status);
+                }
+            }
+            None
+        });
+        assert_eq!(refusal.await.message(), "etcdserver: mvcc: database space exceeded");
+        cluster.wait_for_flushes().await;
+
+        cluster.restart(lagging);
+        cluster.wait_member_serving(lagging).await;
+        assert!(cluster.log(lagging).contains("receiving a snapshot"));
+        cluster.kill9(lagging);
+        cluster.restart(lagging);
+        cluster.wait_member_serving(lagging).await;
+        let (revision, _) = client.get("large", false).await.expect("a read");
+        let compaction = CompactionRequest { revision, physical: true };
+        cluster.client(lagging).kv().compact(compaction).await.expect("a compaction");
+        cluster.assert_replicas_equal().await;
+        assert_eq!([0, 1, 2].map(|member| cluster.memory(member).kills().unwrap()), [0; 3]);
+    }
 }

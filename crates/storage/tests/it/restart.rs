@@ -12,7 +12,7 @@ const LAG_RECORDS_MAX: usize = 400;
 /// The approximate size of a write-back batch. The lag may exceed its limit by one batch.
 const BATCH_RECORDS: usize = 10;
 const BATCH_BYTES: usize = 2000;
-const ROW_VERSIONS_MAX: usize = 1000;
+const ROW_VERSIONS_MAX: usize = 1200;
 const RECORDS: u8 = 2;
 const INDEX: u8 = 3;
 
