@@ -73,6 +73,7 @@ impl Store {
             generation: RwLock::new(generation),
             newest: Mutex::new(newest),
             lag_records: AtomicU64::new(records as u64),
+            held_records: AtomicU64::default(),
             records_compacted: AtomicU64::default(),
             compaction: Mutex::new(state.compaction),
             is_compressing: AtomicBool::new(state.compression.is_enabled),
@@ -190,6 +191,16 @@ impl Generation {
             compaction_digest: Mutex::new(None),
             survivors: Mutex::default(),
         }
+    }
+
+    /// Loads the index of the rows that `state` describes, as opening the store would.
+    pub(crate) fn load_index(&self, state: &GroupState) -> Result<()> {
+        let (mut tree, digest) = load_rows(self.engine.as_ref(), self.keys, state)?;
+        digest.check(state.index, Format::Plain, &self.keys.index_start())?;
+        self.replay_since_checkpoint(state, &mut tree)?;
+        self.index.replace(tree);
+        self.rebuild_attachments();
+        Ok(())
     }
 
     /// Adds the records since the checkpoint to `tree`, and returns their number and their size in bytes. Compaction

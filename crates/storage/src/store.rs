@@ -42,7 +42,8 @@ pub struct Applied {
 /// The limits of a store.
 #[derive(Clone, Copy, Debug)]
 pub struct StoreConfig {
-    /// Size of the write buffer, in bytes, at which [`Store::write_buffer_is_full`] becomes true.
+    /// Size of the write buffer, in bytes, at which [`Store::write_buffer_is_full`] becomes true. The memory for
+    /// checkpoints and compactions is in proportion to it.
     pub tail_bytes_max: usize,
     /// Capacity of the record cache, in bytes.
     pub cache_bytes_max: usize,
@@ -51,6 +52,9 @@ pub struct StoreConfig {
     pub lag_records_max: usize,
     /// Maximum size, in bytes, of the records newer than the index checkpoint.
     pub lag_bytes_max: usize,
+    /// Maximum number of versions in one key's checkpoint row. While a key has more, a restart reads all records from
+    /// the first version that its row lacks, beyond the two limits above.
+    pub row_versions_max: usize,
 }
 
 impl Default for StoreConfig {
@@ -60,6 +64,7 @@ impl Default for StoreConfig {
             cache_bytes_max: 256 << 20,
             lag_records_max: 1 << 19,
             lag_bytes_max: 512 << 20,
+            row_versions_max: 1 << 15,
         }
     }
 }
@@ -188,6 +193,8 @@ pub struct Store {
     pub(crate) persistence: Mutex<Persistence>,
     /// The checkpoint lag in records, as of the last maintenance step that changed it.
     pub(crate) lag_records: AtomicU64,
+    /// The further lag that only a compaction can end.
+    pub(crate) held_records: AtomicU64,
     pub(crate) records_compacted: AtomicU64,
     /// The state and progress of compaction, for callers that must not wait for the `persistence` lock.
     pub(crate) compaction: Mutex<CompactionState>,
@@ -411,7 +418,8 @@ impl Store {
             records_compacted: self.records_compacted.load(Ordering::Relaxed),
             tail_bytes,
             checkpoint_keys: index.dirty_keys,
-            checkpoint_lag_records: self.lag_records.load(Ordering::Relaxed),
+            checkpoint_lag_records: self.lag_records.load(Ordering::Relaxed)
+                + self.held_records.load(Ordering::Relaxed),
             cache_bytes,
             cache_hits,
             cache_misses,
