@@ -1,22 +1,26 @@
 //! The limits that a member's keyspaces share.
 
-use super::long_read::LongReads;
-use super::maintenance::{FlushTurns, IndexMemory};
-use super::watch::WatchMemory;
+use super::long_read::{self, ReadPermit};
+use super::maintenance::FlushTurns;
+use super::proposal_charge;
+use crate::common::budget::{Budget, Use};
 use crate::common::config::Config;
+use crate::common::error::Error;
 use crate::common::fair_share::Share;
-use crate::common::memory_budget::MemoryBudget;
-use crate::common::permits::Permits;
 use quorate_storage::SharedCache;
 use std::sync::Arc;
+
+/// The past states that a member keeps at a time. Each keyspace leaves one to the others.
+const POINTS_MAX: usize = 3;
 
 /// One keyspace's access to the member's resources.
 pub(crate) struct Resources {
     pub fair_share: Arc<Share>,
-    pub full_scans: Permits,
-    pub long_reads: Arc<LongReads>,
-    pub watch_memory: WatchMemory,
-    pub index_memory: Arc<IndexMemory>,
+    pub member_budget: Budget,
+    /// For the keyspace's work. The default keyspace may use the whole member's.
+    pub budget: Budget,
+    /// For what the keyspace's clients hold. Even the default keyspace has only a share of that.
+    pub client_budget: Budget,
     pub record_cache: Arc<SharedCache>,
     pub flush_turns: FlushTurns,
     /// The default keyspace has turns of its own, so it never waits for these.
@@ -25,31 +29,42 @@ pub(crate) struct Resources {
 
 impl Resources {
     /// Creates the member's resources, for the default keyspace.
-    pub fn new(config: &Config) -> Self {
-        let long_reads = LongReads::new(config.answer_bytes_max);
+    pub fn new(config: &Config, keyspace: &str) -> Self {
+        let state_bytes_max = if config.quota_bytes < 0 { u64::MAX } else { config.index_bytes_max };
+        let budget = Budget::new(config.options.memory_bytes)
+            .with_cap(Use::State, state_bytes_max.try_into().unwrap_or(usize::MAX))
+            .with_cap(Use::Points, POINTS_MAX)
+            .with_cap(Use::Scans, config.heavy_max)
+            .with_cap(Use::LongReads, long_read::CONCURRENT_READS_MAX)
+            .with_cap(Use::Reading, config.answer_bytes_max)
+            .with_cap(Use::WatchHistory, config.answer_bytes_max)
+            .with_cap(Use::WatchEvents, config.watch_queues_bytes_max);
+        let backlog_bytes_max = budget.memory_bytes() / 16;
+        let budget = budget.with_cap(Use::WatchBacklog, backlog_bytes_max);
+        let budget = proposal_charge::with_caps(budget, config.inflight_bytes_max);
         Self {
             fair_share: Share::new(crate::env::cores()),
-            full_scans: Permits::new(config.heavy_max),
-            watch_memory: WatchMemory {
-                history: MemoryBudget::new(config.answer_bytes_max),
-                messages: long_reads.memory.clone(),
-            },
-            long_reads,
-            index_memory: IndexMemory::new(if config.quota_bytes < 0 { u64::MAX } else { config.index_bytes_max }),
+            member_budget: budget.clone(),
+            client_budget: budget.keyspace(keyspace),
+            budget,
             record_cache: SharedCache::new(config.record_cache_bytes),
             flush_turns: FlushTurns::default(),
             named_flush_turns: FlushTurns::default(),
         }
     }
 
+    /// Waits for permission to run a long read.
+    pub async fn begin_long_read(&self) -> Result<ReadPermit, Error> {
+        Ok(ReadPermit::new(self.budget.reserve(Use::LongReads, 1).await?))
+    }
+
     /// The same resources, for a named keyspace.
-    pub fn share(&self) -> Self {
+    pub fn share(&self, keyspace: &str) -> Self {
         Self {
             fair_share: self.fair_share.neighbour(),
-            full_scans: self.full_scans.share(),
-            long_reads: self.long_reads.share(),
-            watch_memory: self.watch_memory.clone(),
-            index_memory: self.index_memory.clone(),
+            member_budget: self.member_budget.clone(),
+            budget: self.budget.keyspace(keyspace),
+            client_budget: self.budget.keyspace(keyspace),
             record_cache: self.record_cache.clone(),
             flush_turns: self.named_flush_turns.clone(),
             named_flush_turns: self.named_flush_turns.clone(),

@@ -38,6 +38,7 @@ impl ServerConfig {
         special_values::resolve(settings)?;
         let mut node = NodeOptions::default();
         node.zone = Some(settings.text("zone").trim().to_owned()).filter(|zone| !zone.is_empty());
+        node.memory_bytes = super::memory_bytes(settings)?;
         node.disable_compression = !settings.boolean("compression")?;
         node.disable_early_commit = !settings.boolean("early-commit")?;
         // A negative duration reads as zero, but is probably meant as "forever".
@@ -50,6 +51,7 @@ impl ServerConfig {
         node.force_new_cluster_without_keys = settings.boolean("force-new-cluster-without-keys")?;
         let keyspace_listeners = keyspaces::listeners(settings)?;
         let mut config = Self::read_base(settings, &keyspace_listeners)?;
+        node.memory_bytes = super::memory_bytes(settings)?;
         config.node.options = node;
         // The system's CAs would admit any host with a public certificate.
         let peers_authenticated = config.peer_tls.trusted_ca.is_some();

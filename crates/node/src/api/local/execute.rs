@@ -92,7 +92,7 @@ impl LocalKeyspace {
         if ranges.is_empty() {
             return Ok(());
         }
-        let bytes_max = self.replica.resources.index_memory.tombstone_bytes_max();
+        let bytes_max = self.replica.resources.budget.room_beside_state() as u64;
         let store = self.group().state.store.metrics();
         if store.keys * size_of::<Record>() as u64 + store.index_bytes <= bytes_max {
             return Ok(());
@@ -132,7 +132,7 @@ impl LocalKeyspace {
         let deadline = Instant::now() + self.group().options.write_timeout;
         let mut backoff = Backoff::URGENT;
         loop {
-            let permit = self.replica.resources.long_reads.acquire().await?;
+            let permit = self.replica.resources.begin_long_read().await?;
             match self.read_on_thread(view.clone(), permit, read.clone()).await {
                 Err(Error::TooManyAnswerBytes) if Instant::now() < deadline => backoff.wait().await,
                 Err(Error::TooManyAnswerBytes | Error::AnswerTooLarge { .. }) => {
