@@ -8,8 +8,10 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
+from playwright.sync_api import Browser, Page
 
-from harness import tools
+from harness import console, tools
+from harness.cluster import Cluster
 from harness.network import GATEWAY, Network
 from harness.object_stores import Minio
 from harness.process import Daemons
@@ -84,3 +86,22 @@ def protection(work: Path, network: Network, daemons: Daemons) -> Iterator[Prote
     """Needs the conda package `MINIO`."""
     with closing(Minio(daemons, work, GATEWAY)) as store:
         yield Protection(store, work)
+
+
+@pytest.fixture(scope="module")
+def browser() -> Iterator[Browser]:
+    """Needs the mark `CHROMIUM`."""
+    with console.chromium() as launched:
+        yield launched
+
+
+@pytest.fixture
+def page(browser: Browser) -> Iterator[Page]:
+    with console.checked_page(browser) as opened:
+        yield opened
+
+
+@pytest.fixture
+def member(daemons: Daemons, work: Path) -> Cluster:
+    """A cluster of one member that serves the console."""
+    return Cluster(daemons, work, size=1, flags=lambda _: console.FLAGS)

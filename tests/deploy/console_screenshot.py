@@ -8,13 +8,12 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
-import pytest
 from playwright.sync_api import expect, sync_playwright
-from test_console import FLAGS, QUIET, b64, call, fact, visit
 
 from harness.cluster import Cluster
+from harness.console import CHROMIUM, FLAGS, QUIET, b64, call, fact, visit
 
-pytestmark = pytest.mark.tools(apt=["chromium", "fonts-dejavu-core"])
+pytestmark = CHROMIUM
 
 IMAGE = Path(__file__).parents[2] / "docs/guides/console.png"
 

@@ -1,141 +1,45 @@
 """The web console in Chromium, against real members."""
 
-import base64
 import json
 import os
 import re
-import shutil
 import signal
 import time
 import urllib.parse
-import urllib.request
 from datetime import datetime
-from pathlib import Path
 
 import pytest
-from playwright.sync_api import expect, sync_playwright
+from playwright.sync_api import expect
 
 from harness import QUORATE
 from harness.cluster import Cluster, http_get
+from harness.console import (
+    CHROMIUM,
+    FLAGS,
+    KUBERNETES,
+    MARKUP,
+    b64,
+    button,
+    call,
+    confirm_revert,
+    contents,
+    fact,
+    get,
+    keyspaces,
+    link,
+    put,
+    put_many,
+    revert,
+    select_keyspace,
+    selector,
+    sign_in,
+    start_ui,
+    try_put,
+    visit,
+)
 from harness.process import run, wait_for
 
-pytestmark = pytest.mark.tools(apt=["chromium", "fonts-dejavu-core"])
-
-TIMEOUT_MS = 60_000
-MARKUP = "<img src=x onerror=alert(1)>"
-FLAGS = ["--enable-ui", "--cors=self", "--host-whitelist=self"]
-QUIET = ["--disable-background-networking", "--disable-component-update", "--disable-sync", "--no-first-run"]
-KUBERNETES = Path(__file__).parents[2] / "crates/quorate/tests/it/kubernetes"
-expect.set_options(timeout=TIMEOUT_MS)
-
-
-@pytest.fixture(scope="module")
-def browser():
-    with sync_playwright() as playwright:
-        yield playwright.chromium.launch(executable_path=shutil.which("chromium"), args=QUIET)
-
-
-@pytest.fixture
-def page(browser):
-    """Fails the test after a script error, a dialog, a policy violation or a request to another host."""
-    context, problems = browser.new_context(viewport={"width": 1280, "height": 800}, timezone_id="Asia/Kolkata"), []
-    page = context.new_page()
-    page.set_default_timeout(TIMEOUT_MS)
-    page.on("pageerror", lambda error: problems.append(error.stack))
-    page.on("dialog", lambda dialog: (problems.append(dialog.message), dialog.dismiss()))
-    page.on("console", lambda it: re.search("Content.Security|Trusted", it.text) and problems.append(it.text))
-    page.on("request", lambda it: it.url.startswith("http://127.0.0.") or problems.append(it.url))
-    yield page
-    context.close()
-    assert problems == []
-
-
-@pytest.fixture
-def member(daemons, work):
-    return Cluster(daemons, work, size=1, flags=lambda _: FLAGS)
-
-
-def visit(page, cluster, view, index=0):
-    page.goto(f"{cluster.endpoints[index]}/ui/#/{view}")
-
-
-def call(cluster, path, request, index=0):
-    with urllib.request.urlopen(f"{cluster.endpoints[index]}/v3/{path}", json.dumps(request).encode()) as response:
-        return json.load(response)
-
-
-def b64(data):
-    return base64.b64encode(data.encode() if isinstance(data, str) else data).decode()
-
-
-def put(cluster, key, value):
-    """Returns the revision."""
-    return int(call(cluster, "kv/put", {"key": b64(key), "value": b64(value)})["header"]["revision"])
-
-
-def put_many(cluster, keys):
-    """Returns the last revision."""
-    for start in range(0, len(keys), 128):
-        puts = [{"request_put": {"key": b64(key), "value": b64("v")}} for key in keys[start : start + 128]]
-        response = call(cluster, "kv/txn", {"success": puts})
-    return int(response["header"]["revision"])
-
-
-def contents(cluster):
-    kvs = call(cluster, "kv/range", {"key": b64("\0"), "range_end": b64("\0")}).get("kvs", [])
-    return {base64.b64decode(kv["key"]): (kv.get("value"), kv.get("lease")) for kv in kvs}
-
-
-def try_put(cluster, key):
-    """Fails during an election."""
-    return cluster.cli("put", key, "1", check=False).returncode == 0
-
-
-def get(cluster, key):
-    kvs = call(cluster, "kv/range", {"key": b64(key)}).get("kvs")
-    return base64.b64decode(kvs[0].get("value", "")) if kvs else None
-
-
-def button(page, name):
-    return page.get_by_role("button", name=name, exact=True)
-
-
-def link(page, name):
-    return page.get_by_role("link", name=name, exact=True)
-
-
-def fact(page, name):
-    return page.locator(f".facts div:has(dt:text-is('{name}')) dd")
-
-
-def keyspaces(cluster):
-    return {it["name"]: it for it in call(cluster, "quorate/keyspace/list", {})["keyspaces"]}
-
-
-def selector(page):
-    return page.get_by_label("Selected keyspace")
-
-
-def select_keyspace(page, name):
-    with page.expect_event("load"):
-        selector(page).fill(name)
-        page.keyboard.press("Enter")
-
-
-def sign_in(page, user, password):
-    page.get_by_label("User").fill(user)
-    page.get_by_label("Password").fill(password)
-    page.keyboard.press("Enter")
-
-
-def confirm_revert(page, keys):
-    button(page, f"Revert {keys}").click()
-    page.get_by_role("dialog").get_by_role("button", name="Revert").click()
-
-
-def revert(page, keys):
-    confirm_revert(page, keys)
-    expect(page.get_by_text(f"Reverted {keys}.")).to_be_visible()
+pytestmark = CHROMIUM
 
 
 def test_a_user_signs_in_and_reaches_only_their_prefix(page, member):
@@ -955,12 +859,6 @@ def test_the_demo_links_to_its_console_and_keeps_other_pages_out(page, daemons, 
     demo.process.send_signal(signal.SIGCONT)
     expect(page.get_by_text("is back").first).to_be_visible()
     demo.stop()
-
-
-def start_ui(daemons, *options):
-    """Returns the process, and a function that waits for the link with the given index."""
-    ui = daemons.start("ui", QUORATE, "ui", "--command-timeout=60s", *options)
-    return ui, lambda index: wait_for("a link", lambda: re.findall(r"http://\S+#code=\w+", ui.output())[index:])[0]
 
 
 @pytest.mark.slow
