@@ -58,6 +58,7 @@ mod revert;
 mod revision_jumps;
 mod scale_down;
 mod secure_cluster;
+mod sign_out;
 mod slow;
 mod snapshot_etcd;
 mod snapshot_scope;

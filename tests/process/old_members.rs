@@ -11,6 +11,8 @@ use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
 use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::tools::skip;
 
+use crate::sign_out::{accepts, enable_auth, sign_in, sign_out};
+
 const OLD_MEMBER: usize = 2;
 
 async fn connect(cluster: &Cluster, member: usize) -> Client {
@@ -69,4 +71,30 @@ async fn request_ids_take_effect_in_a_mixed_version_cluster() {
         applications(&cluster, nonce).await == 1
     };
     eventually("request IDs to take effect", is_applied_once).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a build of an earlier commit in QUORATE_OLD_BIN"]
+async fn a_sign_out_enters_the_log_only_after_the_last_member_is_upgraded() {
+    let Some(old) = std::env::var_os("QUORATE_OLD_BIN") else {
+        return skip("QUORATE_OLD_BIN, a build of an earlier commit");
+    };
+    let new = Server::find().expect("a server binary");
+    let Some(mut cluster) = Cluster::start_with(Server::at(old.as_ref()), ClusterSpec::new(3)).await else { return };
+    for member in 0..OLD_MEMBER {
+        replace(&mut cluster, member, &new).await;
+        cluster.wait_serving().await;
+    }
+    enable_auth(&cluster).await;
+    let token = sign_in(&cluster).await;
+    assert!(!sign_out(&cluster, &token).await);
+    assert!(!accepts(&cluster, 0, &token).await);
+
+    cluster.terminate(OLD_MEMBER).await;
+    assert!(!sign_out(&cluster, &sign_in(&cluster).await).await, "the old member may return");
+    cluster.restart(OLD_MEMBER);
+    assert!(accepts(&cluster, OLD_MEMBER, &sign_in(&cluster).await).await);
+
+    replace(&mut cluster, OLD_MEMBER, &new).await;
+    eventually("a revocation", async || sign_out(&cluster, &sign_in(&cluster).await).await).await;
 }

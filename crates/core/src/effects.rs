@@ -74,4 +74,6 @@ pub enum SystemChange {
         /// [`User::credentials_revision`] of the password that the token was issued for.
         credentials_revision: u64,
     },
+    /// A token was revoked. This too changes no table.
+    TokenRevoke(TokenId),
 }

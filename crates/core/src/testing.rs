@@ -152,7 +152,8 @@ impl MemoryView {
             | SystemChange::UserRemove(_)
             | SystemChange::RoleSet(..)
             | SystemChange::RoleRemove(_)
-            | SystemChange::TokenAssign { .. } => self.auth.apply_change(change),
+            | SystemChange::TokenAssign { .. }
+            | SystemChange::TokenRevoke(_) => self.auth.apply_change(change),
         }
     }
 

@@ -242,7 +242,7 @@ interface Responses {
   "lease/revoke": object;
   "lease/timetolive": LeaseStatus;
   "quorate/archive-diff": DiffResponse;
-  "quorate/archive-read": { replay?: ReplayProgress; changes?: ChangesResponse };
+  "quorate/archive-read": { replay?: ReplayProgress; changes?: ChangesResponse; diff?: DiffResponse };
   "quorate/changes": ChangesResponse;
   "quorate/diff": DiffResponse;
   "quorate/history": { events?: KeyEvent[]; time_seconds?: string[]; compact_revision?: string; next?: string };
@@ -254,6 +254,7 @@ interface Responses {
   "quorate/list": { entries?: ListEntry[]; next?: string };
   "quorate/overview": Overview;
   "quorate/revision-at": { revision?: string; has_backup?: boolean };
+  "quorate/sign-out": { is_revoked?: boolean };
   "quorate/top": Top;
   "quorate/trash/list": {
     entries?: TrashEntry[];

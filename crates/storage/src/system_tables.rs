@@ -203,7 +203,7 @@ impl SystemTables {
             | SystemChange::RoleSet(..)
             | SystemChange::RoleRemove(_) => Arc::make_mut(&mut self.auth).apply_change(change),
             // Tokens are not stored.
-            SystemChange::TokenAssign { .. } => {}
+            SystemChange::TokenAssign { .. } | SystemChange::TokenRevoke(_) => {}
         }
     }
 
@@ -282,7 +282,7 @@ pub(crate) fn row_changes(change: &SystemChange) -> Vec<(SystemKey, Option<Vec<u
         SystemChange::UserRemove(name) => vec![(SystemKey::User(name.clone()), None)],
         SystemChange::RoleSet(name, role) => vec![(SystemKey::Role(name.clone()), Some(encode_role(role)))],
         SystemChange::RoleRemove(name) => vec![(SystemKey::Role(name.clone()), None)],
-        SystemChange::TokenAssign { .. } => Vec::new(),
+        SystemChange::TokenAssign { .. } | SystemChange::TokenRevoke(_) => Vec::new(),
     }
 }
 

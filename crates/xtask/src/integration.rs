@@ -22,6 +22,9 @@ pub fn run(args: &[String]) -> Result<()> {
         let module = format!("test_{arg}.py");
         if arg == "--quick" {
             command.args(["-m", "not slow"]);
+        } else if arg == "console" {
+            // Its tests are divided into several files.
+            command.args(["-k", "test_console"]);
         } else if directory.join(&module).is_file() {
             command.arg(module);
         } else {

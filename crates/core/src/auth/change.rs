@@ -77,6 +77,7 @@ fn changes(auth: &AuthState, command: &AuthCommand) -> Result<Vec<SystemChange>,
             let credentials_revision = *credentials_revision;
             Ok(vec![SystemChange::TokenAssign { user, token, credentials_revision }])
         }
+        AuthCommand::TokenRevoke { token } => Ok(vec![SystemChange::TokenRevoke(*token)]),
     }
 }
 

@@ -217,6 +217,8 @@ pub fn authorize<V: View>(view: &V, caller: &Caller, command: &Command) -> Resul
             | AuthCommand::RoleRevokePermission { .. } => auth.check_root(caller),
             // Proposed by the member that verified the password. The client is not authenticated yet.
             AuthCommand::TokenAssign { .. } => Ok(()),
+            // Proposed by the member to which the client has presented the token.
+            AuthCommand::TokenRevoke { .. } => Ok(()),
         },
         // Only members propose these.
         Command::LeaseCheckpoint { .. }

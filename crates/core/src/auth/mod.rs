@@ -188,6 +188,7 @@ impl AuthState {
                 self.refresh_holders(name);
             }
             SystemChange::TokenAssign { .. }
+            | SystemChange::TokenRevoke(_)
             | SystemChange::LeaseSet(_)
             | SystemChange::LeaseRemove(_)
             | SystemChange::MemberSet(..)
@@ -302,6 +303,11 @@ pub enum AuthCommand {
         token: TokenId,
         /// [`User::credentials_revision`] of the verified password. The command is rejected if it has changed since.
         credentials_revision: u64,
+    },
+    /// Invalidate a token on all members. Version 0.4.0 cannot decode this.
+    TokenRevoke {
+        /// The token, which may be unknown or expired.
+        token: TokenId,
     },
 }
 

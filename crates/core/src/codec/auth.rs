@@ -48,6 +48,7 @@ const ROLE_DELETE: u8 = 9;
 const ROLE_GRANT_PERMISSION: u8 = 10;
 const ROLE_REVOKE_PERMISSION: u8 = 11;
 const TOKEN_ASSIGN: u8 = 12;
+const TOKEN_REVOKE: u8 = 13;
 
 pub(super) fn write_auth_command(command: &AuthCommand, out: &mut Vec<u8>) {
     match command {
@@ -85,6 +86,10 @@ pub(super) fn write_auth_command(command: &AuthCommand, out: &mut Vec<u8>) {
             out.extend_from_slice(&token.0);
             write_number(*credentials_revision, out);
         }
+        AuthCommand::TokenRevoke { token } => {
+            out.push(TOKEN_REVOKE);
+            out.extend_from_slice(&token.0);
+        }
     }
 }
 
@@ -112,6 +117,7 @@ pub(super) fn read_auth_command(reader: &mut Reader) -> Result<AuthCommand, Code
             token: TokenId(reader.array()?),
             credentials_revision: reader.number()?,
         },
+        TOKEN_REVOKE => AuthCommand::TokenRevoke { token: TokenId(reader.array()?) },
         tag => return reader.unknown_tag("auth command", tag),
     })
 }

@@ -16,6 +16,7 @@
 //! auth       = tag 1 enable | 2 disable | 3 user:bytes password | 4 user:bytes | 5 user:bytes hash:bytes
 //!                | 6 user:bytes role:bytes | 7 user:bytes role:bytes | 8 role:bytes | 9 role:bytes
 //!                | 10 role:bytes permission | 11 role:bytes range | 12 user:bytes token:32 credentials_revision
+//!                | 13 token:32
 //! password   = tag 0 none | 1 hash:bytes
 //! permission = tag 0 read | 1 write | 2 both, then range
 //! txn        = { compare } { op } { op }                    compares, success, failure

@@ -229,6 +229,12 @@ fn golden_auth_commands() {
                 "0d 0c 03 61 6e 6e ee ee ee ee ee ee ee ee ee ee ee ee ee ee ee ee ee ee ee ee ee ee ee ee ee ee ee ee ee ee ee ee ac 02"
             ],
         ),
+        (
+            AuthCommand::TokenRevoke { token: TokenId([0xee; 32]) },
+            expect![
+                "0d 0d ee ee ee ee ee ee ee ee ee ee ee ee ee ee ee ee ee ee ee ee ee ee ee ee ee ee ee ee ee ee ee ee"
+            ],
+        ),
     ] {
         golden(Command::Auth(command), expected);
     }

@@ -111,6 +111,7 @@ impl Samples {
             (name.clone(), any::<[u8; 32]>(), 0..9u64).prop_map(|(user, token, credentials_revision)| {
                 AuthCommand::TokenAssign { user, token: TokenId(token), credentials_revision }
             }),
+            any::<[u8; 32]>().prop_map(|token| AuthCommand::TokenRevoke { token: TokenId(token) }),
         ]
         .boxed()
     }

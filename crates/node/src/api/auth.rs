@@ -1,6 +1,7 @@
 //! The node's API for users, roles and tokens. Permissions are checked in [`quorate_core::auth`].
 
 use crate::api::{Node, WithHeader};
+use crate::cluster::health;
 use crate::common::error::Error;
 use crate::keyspace::{Written, auth_cost};
 use quorate_core::auth::TokenId;
@@ -56,6 +57,34 @@ impl Node {
         let command = AuthCommand::TokenAssign { user: user.to_owned(), token, credentials_revision };
         let Written { revision, index, .. } = self.default.write(Command::Auth(command)).await?;
         Ok(WithHeader { header: self.default.header_at(revision), body: LogIndex::new(index) })
+    }
+
+    /// Revokes a token on this replica, and then through the log on the others. Returns `false` without that second
+    /// step if a member may run version 0.4.0, which would stop at the entry.
+    ///
+    /// # Errors
+    /// As [`Keyspace::execute`](crate::Keyspace::execute).
+    #[doc(hidden)]
+    pub async fn token_revoke(&self, token: TokenId) -> Result<bool, Error> {
+        self.group().state.revoke_token(token);
+        // Any member may get a replica of this keyspace, and with it the log.
+        if !health::is_every_member_newer_than_0_4(self.fleet().cluster(), self.config()).await? {
+            return Ok(false);
+        }
+        self.default.write(Command::Auth(AuthCommand::TokenRevoke { token })).await?;
+        Ok(true)
+    }
+
+    /// Whether the token is among those that this replica has revoked lately. An expired one is not.
+    #[doc(hidden)]
+    pub fn is_token_revoked(&self, token: &TokenId) -> bool {
+        self.group().state.tokens.is_revoked(token)
+    }
+
+    /// Grows with each token that this replica revokes.
+    #[doc(hidden)]
+    pub fn token_revocations(&self) -> u64 {
+        self.group().state.tokens.revocations()
     }
 
     /// Resolves a token that was assigned at log index `index`. Catches up first if this member has not applied that

@@ -137,10 +137,25 @@ impl Node {
         name: &str,
         settings: KeyspaceSettings,
     ) -> Result<KeyspaceStatus, KeyspaceError> {
+        self.update_keyspace_with_id(name, 0, settings).await
+    }
+
+    /// As [`Node::update_keyspace`], but fails if `cluster_id` is neither 0 nor that of the named keyspace.
+    ///
+    /// # Errors
+    /// As [`Node::update_keyspace`].
+    #[doc(hidden)]
+    pub async fn update_keyspace_with_id(
+        &self,
+        name: &str,
+        cluster_id: u64,
+        settings: KeyspaceSettings,
+    ) -> Result<KeyspaceStatus, KeyspaceError> {
         self.check_manager().await?;
         self.fleet().keyspaces.check_members_allow(&settings).await?;
         let mut request = KeyspaceUpdateRequest::default();
         request.name = name.to_owned();
+        request.cluster_id = cluster_id;
         request.settings = Some(settings);
         self.fleet().submit(Kind::Update(request)).await?;
         self.status_of(name).await

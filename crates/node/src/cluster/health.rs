@@ -145,6 +145,14 @@ fn state(status: pb::MemberStatus) -> MemberState {
     }
 }
 
+/// Whether every member can decode the log entries that 0.5.0 added. For one that is down, its last response to
+/// [`query_all`] counts.
+pub(crate) async fn is_every_member_newer_than_0_4(group: &Group, config: &Config) -> Result<bool, Error> {
+    let members = query_all(group, config, pb::StatusRequest::default()).await?;
+    let is_newer = group.peers().is_newer_than_0_4.lock();
+    Ok(members.iter().all(|(member, _)| is_newer.get(&member.id) == Some(&true)))
+}
+
 /// Queries all members concurrently. The result is sorted by member id. If `request` asks for one of the reports,
 /// it includes that of each other member that has it.
 pub(crate) async fn query_all(
@@ -164,6 +172,9 @@ pub(crate) async fn query_all(
                 Err(error) => Err(QueryError::Peer(error)),
             }
         };
+        if let Ok(status) = &status {
+            group.peers().is_newer_than_0_4.lock().insert(member.id, status.is_newer_than_0_4);
+        }
         let report = status.as_ref().ok().and_then(|status| {
             if status.report.is_empty() { status.activity.clone() } else { Some(status.report.clone()) }
         });

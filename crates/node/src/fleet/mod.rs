@@ -175,7 +175,12 @@ impl Fleet {
                 catalog: catalog.clone(),
                 surveyor: surveyor.clone(),
             },
-            keyspaces: KeyspaceAdmin { cluster: cluster.clone(), catalog: catalog.clone(), surveyor: surveyor.clone() },
+            keyspaces: KeyspaceAdmin {
+                cluster: cluster.clone(),
+                cluster_id: default.cluster_id,
+                catalog: catalog.clone(),
+                surveyor: surveyor.clone(),
+            },
             members: MemberAdmin {
                 config: config.clone(),
                 cluster,

@@ -21,7 +21,7 @@ macro_rules! operations {
 operations! {
     Put DeleteRange Txn Compaction LeaseGrant LeaseRevoke LeaseCheckpoint Alarm
     ClusterMemberAttrSet MemberForget ClusterVersionSet DowngradeInfoSet
-    Authenticate AuthEnable AuthDisable
+    Authenticate SignOut AuthEnable AuthDisable
     AuthUserAdd AuthUserDelete AuthUserChangePassword AuthUserGrantRole AuthUserRevokeRole
     AuthRoleAdd AuthRoleDelete AuthRoleGrantPermission AuthRoleRevokePermission
 }
@@ -46,6 +46,7 @@ impl Operation {
             Command::DowngradeEnable(_) | Command::DowngradeCancel => Self::DowngradeInfoSet,
             Command::Auth(command) => match command {
                 AuthCommand::TokenAssign { .. } => Self::Authenticate,
+                AuthCommand::TokenRevoke { .. } => Self::SignOut,
                 AuthCommand::Enable => Self::AuthEnable,
                 AuthCommand::Disable => Self::AuthDisable,
                 AuthCommand::UserAdd { .. } => Self::AuthUserAdd,

@@ -409,7 +409,8 @@ pub(crate) fn auth_cost(command: &AuthCommand) -> usize {
         | AuthCommand::UserRevokeRole { .. }
         | AuthCommand::RoleDelete { .. }
         | AuthCommand::RoleRevokePermission { .. }
-        | AuthCommand::TokenAssign { .. } => 0,
+        | AuthCommand::TokenAssign { .. }
+        | AuthCommand::TokenRevoke { .. } => 0,
     }
 }
 

@@ -19,6 +19,7 @@ use crate::keyspace::lease_time::LeaseTime;
 use crate::keyspace::watch::WatchHub;
 use crate::raft::{AppliedBatch, ApplyHooks, ApplyTimes, LogId, is_catalog_only};
 use parking_lot::Mutex;
+use quorate_core::auth::TokenId;
 use quorate_core::{Change, Command, MemberId, Record, Revision, SystemChange, Term, Txn};
 use quorate_storage::{Exporter, ReadView, SharedRecords, StorageError, Store};
 use std::collections::BTreeMap;
@@ -286,7 +287,13 @@ impl GroupState {
         self.membership_index.subscribe()
     }
 
-    /// Subscribes to changes of users, roles and the authentication switch.
+    /// Makes this replica refuse a token, and wakes the streams that may have been opened with it.
+    pub(crate) fn revoke_token(&self, token: TokenId) {
+        self.tokens.revoke(token);
+        self.auth_changes.send_replace(());
+    }
+
+    /// Subscribes to changes of users, roles and the authentication switch, and to revocations of tokens.
     pub(crate) fn watch_auth(&self) -> watch::Receiver<()> {
         self.auth_changes.subscribe()
     }
@@ -435,21 +442,23 @@ impl GroupState {
                 | SystemChange::UserRemove(_)
                 | SystemChange::RoleSet(..)
                 | SystemChange::RoleRemove(_)
-                | SystemChange::TokenAssign { .. } => {}
+                | SystemChange::TokenAssign { .. }
+                | SystemChange::TokenRevoke(_) => {}
             }
         }
         drop(clock);
         self.leases_changed.notify_one();
     }
 
-    /// Registers new tokens, and invalidates all tokens when auth is disabled. Tokens that predate a password change
-    /// are invalidated on their next use.
+    /// Registers and revokes tokens, and invalidates all of them when auth is disabled. Tokens that predate a password
+    /// change are invalidated on their next use.
     fn apply_tokens(&self, system: &[SystemChange]) {
         for change in system {
             match change {
                 SystemChange::TokenAssign { user, token, credentials_revision } => {
                     self.tokens.assign(self.now(), *token, user, *credentials_revision);
                 }
+                SystemChange::TokenRevoke(token) => self.revoke_token(*token),
                 SystemChange::AuthSet { enabled: false, .. } => self.tokens.clear(),
                 SystemChange::AuthSet { enabled: true, .. }
                 | SystemChange::UserSet(..)

@@ -6,9 +6,10 @@
 use parking_lot::Mutex;
 use quorate_core::AuthState;
 use quorate_core::auth::TokenId;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::time::Duration;
 
 /// The minimum interval between deadline extensions, so that most uses do not modify the table.
@@ -20,6 +21,8 @@ pub(crate) struct Tokens {
     tokens_max: usize,
     table: Mutex<Table>,
     evicted: AtomicU64,
+    revoked: Mutex<Revoked>,
+    revocations: AtomicU64,
 }
 
 #[derive(Default)]
@@ -27,6 +30,13 @@ struct Table {
     tokens: HashMap<TokenId, Token>,
     /// Tokens ordered by their last recorded use.
     by_use: BTreeMap<(Duration, TokenId), ()>,
+}
+
+/// The latest `tokens_max` revoked tokens. An open stream outlives the expiry of its token, but not a revocation.
+#[derive(Default)]
+struct Revoked {
+    ids: HashSet<TokenId>,
+    oldest_first: VecDeque<TokenId>,
 }
 
 struct Token {
@@ -39,7 +49,14 @@ impl Tokens {
     /// Creates an empty table. A token expires after `ttl` without use. Beyond `tokens_max`, the least recently used
     /// token is evicted.
     pub(super) fn new(ttl: Duration, tokens_max: usize) -> Self {
-        Self { ttl, tokens_max: tokens_max.max(1), table: Mutex::default(), evicted: AtomicU64::new(0) }
+        Self {
+            ttl,
+            tokens_max: tokens_max.max(1),
+            table: Mutex::default(),
+            evicted: AtomicU64::new(0),
+            revoked: Mutex::default(),
+            revocations: AtomicU64::new(0),
+        }
     }
 
     /// Registers a token.
@@ -73,6 +90,30 @@ impl Tokens {
             table.touch(id, now);
         }
         Some(user)
+    }
+
+    /// Invalidates one token, and remembers that for its open streams.
+    pub(super) fn revoke(&self, id: TokenId) {
+        self.table.lock().remove(&id);
+        let mut revoked = self.revoked.lock();
+        if revoked.ids.insert(id) {
+            revoked.oldest_first.push_back(id);
+        }
+        if revoked.ids.len() > self.tokens_max
+            && let Some(oldest) = revoked.oldest_first.pop_front()
+        {
+            revoked.ids.remove(&oldest);
+        }
+        self.revocations.fetch_add(1, Release);
+    }
+
+    pub(crate) fn is_revoked(&self, id: &TokenId) -> bool {
+        self.revoked.lock().ids.contains(id)
+    }
+
+    /// Grows whenever [`is_revoked`](Self::is_revoked) becomes true for a token.
+    pub(crate) fn revocations(&self) -> u64 {
+        self.revocations.load(Acquire)
     }
 
     /// Invalidates all tokens.
@@ -167,6 +208,20 @@ mod tests {
         tokens.assign(seconds(0), id, "ann", 2);
         tokens.clear();
         assert_eq!(tokens.user(seconds(1), &id, &auth(2)), None);
+    }
+
+    #[test]
+    fn the_latest_revocations_are_remembered_even_of_expired_tokens() {
+        let tokens = Tokens::new(TTL, 2);
+        let ids = [1, 2, 3].map(|n| TokenId([n; 32]));
+        tokens.assign(seconds(0), ids[0], "ann", 2);
+        tokens.revoke(ids[0]);
+        assert_eq!(tokens.user(seconds(1), &ids[0], &auth(2)), None);
+        tokens.revoke(ids[1]);
+        tokens.revoke(ids[1]);
+        assert_eq!(ids.map(|id| tokens.is_revoked(&id)), [true, true, false]);
+        tokens.revoke(ids[2]);
+        assert_eq!(ids.map(|id| tokens.is_revoked(&id)), [false, true, true]);
     }
 
     #[test]

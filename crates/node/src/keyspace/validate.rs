@@ -81,7 +81,7 @@ fn command_bytes(command: &Command) -> usize {
 
 pub(super) fn auth_bytes(command: &AuthCommand) -> usize {
     match command {
-        AuthCommand::Enable | AuthCommand::Disable => 0,
+        AuthCommand::Enable | AuthCommand::Disable | AuthCommand::TokenRevoke { .. } => 0,
         AuthCommand::UserAdd { user, password: Some(password) }
         | AuthCommand::UserChangePassword { user, password } => user.len() + password.expose().len(),
         AuthCommand::UserAdd { user, password: None }

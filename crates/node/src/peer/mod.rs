@@ -162,6 +162,8 @@ pub(crate) struct Peers {
     pub(crate) timeline_alert: Arc<Notify>,
     /// Every replica of this member reports it to its peers.
     pub(crate) stop_notice: StopNotice,
+    /// What each member said in its last response to a query of its health.
+    pub(crate) is_newer_than_0_4: Mutex<BTreeMap<MemberId, bool>>,
 }
 
 /// Where a member may be. The handshake tells whether it is there.
@@ -212,6 +214,7 @@ impl Peers {
             late_heartbeats,
             timeline_alert: Arc::default(),
             stop_notice: StopNotice::default(),
+            is_newer_than_0_4: Mutex::default(),
         })
     }
 

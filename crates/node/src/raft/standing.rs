@@ -35,7 +35,7 @@ pub(crate) fn is_client_write(command: &Command) -> bool {
 /// Whether the command belongs in the history's changes if it has an effect.
 pub(super) fn is_change(command: &Command) -> bool {
     match command {
-        Command::Auth(command) => !matches!(command, AuthCommand::TokenAssign { .. }),
+        Command::Auth(command) => !matches!(command, AuthCommand::TokenAssign { .. } | AuthCommand::TokenRevoke { .. }),
         Command::DowngradeEnable(_) | Command::DowngradeCancel => true,
         // The revision counts what these do to keys. A lease without keys and a compaction hold no data.
         Command::Txn(_) | Command::LeaseGrant { .. } | Command::LeaseRevoke { .. } | Command::Compact { .. } => false,

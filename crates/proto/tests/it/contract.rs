@@ -314,6 +314,7 @@ fn generated_own() -> BTreeMap<String, RoundTrip> {
             RecoverRequest RecoverResponse KeyspaceRecovery TimelineSide TrashListRequest TrashListResponse TrashEntry
             TrashRestoreRequest TrashRestoreResponse TrashPurgeRequest TrashPurgeResponse
             DeletedKeyspace DeletedReplica KeyspaceUndeleteRequest KeyspaceUndeleteResponse
+            SignOutRequest SignOutResponse
         }
         "quorate.peer.v1" peer {
             DiskMark Compression TermCheck ReplicaTerm LeaderDurable LeaderDurableReply

@@ -30,6 +30,7 @@ const FILES: &[&str] = &[
     "quorate/v1/activity.proto",
     "quorate/v1/keyspaces.proto",
     "quorate/v1/recovery.proto",
+    "quorate/v1/session.proto",
     "quorate/v1/peer.proto",
     "quorate/v1/autopilot.proto",
     "quorate/v1/forward.proto",
@@ -64,6 +65,7 @@ const NON_EXHAUSTIVE: &[&str] = &[
     "quorate/v1/activity.proto",
     "quorate/v1/keyspaces.proto",
     "quorate/v1/recovery.proto",
+    "quorate/v1/session.proto",
 ];
 
 #[test]

@@ -1,14 +1,11 @@
 // Calls the JSON gateway of the member or the `quorate ui` that served the page, with the user's own token.
 
-import { proxyHeaders, proxySession } from "./session.js";
+import { proxyHeaders, proxySession, storedToken, storedUser, storeLogin } from "./session.js";
 
 const TIMEOUT_MS = 30_000;
 
 /** The keyspace that every call goes to, from the page's address. Empty for the default one. */
 export const keyspace = (new URLSearchParams(location.search).get("keyspace") ?? "").replace(/^default$/, "");
-
-/** Each keyspace has its own users, so each has its own entries in the session storage. */
-const [USER, TOKEN] = keyspace ? [`user@${keyspace}`, `token@${keyspace}`] : ["user", "token"];
 
 /** gRPC status codes. */
 const PERMISSION_DENIED = 7;
@@ -33,14 +30,14 @@ export const isDenied = (error) =>
   error instanceof ApiError && (error.code === PERMISSION_DENIED || error.message === "permission denied");
 
 export const hooks = {
-  /** Resolves once the user has signed in. */
+  /** @type {(isOptional: boolean) => Promise<void>} Shows the sign-in form, and resolves when it has closed. */
   login: async () => {},
   /** Reports that a read bypassed the leader. */
   staleRead: () => {},
 };
 
 /** @type {() => string | null} The user who has signed in on this page. */
-export const currentUser = () => sessionStorage.getItem(USER);
+export const currentUser = () => storedUser(keyspace);
 
 /** @type {() => string | null} The user that calls run as. Null for none, and for the name in a certificate. */
 export function effectiveUser() {
@@ -51,15 +48,31 @@ export function effectiveUser() {
 /** @type {(name: string, password: string) => Promise<void>} */
 export async function signIn(name, password) {
   const { token } = await (await post("auth/authenticate", { name, password }, { needsLeader: true })).json();
-  sessionStorage.setItem(USER, name);
-  sessionStorage.setItem(TOKEN, token);
+  storeLogin(keyspace, name, token);
 }
 
-/** Signs out of every keyspace. */
-export function signOut() {
-  sessionStorage.clear();
-  // Drops everything that the user has loaded.
-  location.reload();
+/** @type {(keyspace: string, token: string) => Promise<boolean>} Whether the token has stopped working. */
+export async function revokeToken(keyspace, token) {
+  try {
+    const response = await post("quorate/sign-out", {}, { login: { keyspace, token } });
+    return Boolean((await response.json()).is_revoked);
+  } catch (error) {
+    return error instanceof ApiError && /invalid auth token|not enabled|does not exist/.test(error.message);
+  }
+}
+
+/** @type {Promise<void> | null} The open sign-in form, which all the calls that need a token wait for. */
+let pendingLogin = null;
+
+/** Aborted while that form is open, so that the page behind it receives nothing. */
+let watches = new AbortController();
+
+/** @type {(isOptional?: boolean) => Promise<void>} */
+export function askForLogin(isOptional = false) {
+  watches.abort(new Error("waiting for a sign-in"));
+  return (pendingLogin ??= hooks.login(isOptional).then(() => {
+    [pendingLogin, watches] = [null, new AbortController()];
+  }));
 }
 
 /** @typedef {{signal?: AbortSignal, needsLeader?: boolean, timeoutMs?: number}} Options */
@@ -67,14 +80,14 @@ export function signOut() {
 /**
  * @param {string} path
  * @param {object} request
- * @param {Options} options `timeoutMs` is 0 for no limit.
+ * @param {Options & {login?: {keyspace: string, token: string | null}}} options `timeoutMs` is 0 for no limit.
  * @returns {Promise<Response>}
  */
-async function post(path, request, { signal, needsLeader = false, timeoutMs = TIMEOUT_MS }) {
+async function post(path, request, { signal, needsLeader = false, timeoutMs = TIMEOUT_MS, login }) {
+  login ??= { keyspace, token: path === "auth/authenticate" ? null : storedToken(keyspace) };
   const headers = new Headers({ "content-type": "application/json", ...proxyHeaders() });
-  const token = path === "auth/authenticate" ? null : sessionStorage.getItem(TOKEN);
-  if (token) headers.set("authorization", token);
-  if (keyspace) headers.set("quorate-keyspace", encodeURIComponent(keyspace));
+  if (login.token) headers.set("authorization", login.token);
+  if (login.keyspace) headers.set("quorate-keyspace", encodeURIComponent(login.keyspace));
   // Fail at once instead of waiting for an election.
   if (needsLeader) headers.set("grpc-metadata-hasleader", "true");
   const signals = [...(signal ? [signal] : []), ...(timeoutMs ? [AbortSignal.timeout(timeoutMs)] : [])];
@@ -97,12 +110,12 @@ async function post(path, request, { signal, needsLeader = false, timeoutMs = TI
  */
 async function withLogin(attempt) {
   for (;;) {
-    const token = sessionStorage.getItem(TOKEN);
+    const token = storedToken(keyspace);
     try {
       return await attempt();
     } catch (error) {
       if (!(error instanceof ApiError && NEEDS_LOGIN.test(error.message))) throw error;
-      if (token === sessionStorage.getItem(TOKEN)) await hooks.login();
+      if (token === storedToken(keyspace)) await askForLogin();
     }
   }
 }
@@ -120,7 +133,7 @@ export const call = (path, request, options = {}) =>
  * @returns {Promise<string[]>}
  */
 export async function keyspaceNames() {
-  const token = sessionStorage.getItem("token");
+  const token = storedToken("");
   const headers = { "content-type": "application/json", ...proxyHeaders(), ...(token && { authorization: token }) };
   const init = { method: "POST", headers, body: "{}", signal: AbortSignal.timeout(TIMEOUT_MS) };
   /** @type {{keyspaces?: Keyspace[]}} */
@@ -150,22 +163,6 @@ export async function read(path, request, signal) {
 }
 
 /**
- * Executes `operation` only if the key is unchanged. Otherwise returns the key's current state.
- * @param {Bytes} key
- * @param {KeyValue | undefined} expected Undefined if the key must not exist.
- * @param {object} operation
- * @returns {Promise<{succeeded: boolean, current?: KeyValue}>}
- */
-export async function compareAndSwap(key, expected, operation) {
-  const { succeeded = false, responses } = await call("kv/txn", {
-    compare: [{ key: btoa(key), target: "MOD", mod_revision: expected?.mod_revision ?? "0" }],
-    success: [operation],
-    failure: [{ request_range: { key: btoa(key) } }],
-  });
-  return { succeeded, current: responses?.[0].response_range?.kvs?.[0] };
-}
-
-/**
  * Passes each response of a watch to `receive`. Never resolves: it rejects when the stream ends or is aborted.
  * @param {object} create
  * @param {AbortSignal} signal
@@ -174,7 +171,9 @@ export async function compareAndSwap(key, expected, operation) {
  */
 export function watch(create, signal, receive) {
   return withLogin(async () => {
-    const response = await post("watch", { create_request: create }, { signal, needsLeader: true, timeoutMs: 0 });
+    await pendingLogin;
+    const options = { signal: AbortSignal.any([signal, watches.signal]), needsLeader: true, timeoutMs: 0 };
+    const response = await post("watch", { create_request: create }, options);
     const reader = response.body?.pipeThrough(new TextDecoderStream()).getReader();
     try {
       let partial = "";

@@ -1,9 +1,10 @@
 // Starts the console: the header, and the view that the address names.
 
-import { currentUser, effectiveUser, hooks, keyspace, signOut } from "./api.js";
+import { askForLogin, currentUser, effectiveUser, hooks, keyspace } from "./api.js";
 import { fromUrl } from "./bytes.js";
 import { badge, describe, empty, fill, h, loading, notice, patch } from "./dom.js";
 import { hexId } from "./format.js";
+import { followAddress, restart } from "./leaving.js";
 import { cluster, monitor } from "./monitor.js";
 import { flash } from "./navigation.js";
 import { keyspaceSelector } from "./selector.js";
@@ -18,8 +19,8 @@ import { keysView } from "./views/keys.js";
 import { keyspacesView, keyspaceView, newKeyspaceView } from "./views/keyspaces.js";
 import { leasesView } from "./views/leases.js";
 import { loadView } from "./views/load.js";
-import { login } from "./views/login.js";
-import { revertKeyView, revertPrefixView } from "./views/revert.js";
+import { followSignOut, showLogin, signOut } from "./views/login.js";
+import { revertViews } from "./views/revert.js";
 import { searchView } from "./views/search.js";
 import { trashView } from "./views/trash.js";
 import { usageView } from "./views/usage.js";
@@ -34,8 +35,6 @@ const VIEWS = new Map([
   ["edit", [editView, "Keys"]],
   ["history", [historyView, "History"]],
   ["changes", [changesView, "History"]],
-  ["revert", [revertPrefixView, "History"]],
-  ["revert-key", [revertKeyView, "History"]],
   ["leases", [leasesView, "Leases"]],
   ["usage", [usageView, "Usage"]],
   ["load", [loadView, "Load"]],
@@ -45,6 +44,7 @@ const VIEWS = new Map([
   ["trash", [trashView, "Keyspaces"]],
   ["new-keyspace", [newKeyspaceView, "Keyspaces"]],
 ]);
+for (const [name, view] of revertViews) VIEWS.set(name, [view, "History"]);
 
 /** @type {(selector: string) => HTMLElement} */
 const find = (selector) => /** @type {HTMLElement} */ (document.querySelector(selector));
@@ -99,11 +99,11 @@ function showAccount() {
   const user = effectiveUser() ?? cluster.overview?.user;
   const name = user ? h("bdi", { title: user }, user) : cluster.overview && h("span", { class: "muted" }, "Anonymous");
   // The credentials of `quorate ui` may be valid in a keyspace and yet have no permissions there.
-  const switchUser = () => login(main).then(() => location.reload());
+  const switchUser = () => askForLogin(true);
   let button = null;
   // The names keep `patch` from reusing one button, with its listener, as the other.
   if (currentUser() !== null) button = h("button", { name: "sign-out", click: signOut }, "Sign out");
-  else if (proxySession()) button = h("button", { name: "switch-user", click: switchUser }, "Switch user");
+  else if (proxySession() && !main.hidden) button = h("button", { name: "switch-user", click: switchUser }, "Switch user");
   patch(find("#account"), name, button);
 }
 
@@ -125,12 +125,17 @@ function setUpTheme() {
 }
 
 await openSession();
-hooks.login = () => login(main).then(showAccount);
+hooks.login = async (isOptional) => {
+  const closed = showLogin(main, isOptional);
+  showAccount();
+  await closed;
+  showAccount();
+};
 hooks.staleRead = () =>
   fill(notices, notice("warning", "This member cannot confirm reads with a leader, so the data may be out of date."));
 cluster.updates.addEventListener("update", showStatus);
-addEventListener("hashchange", () => {
-  if (linkCode()) return location.reload();
+followAddress(main, () => {
+  if (linkCode()) return restart();
   main.focus({ preventScroll: true });
   showView();
 });
@@ -139,3 +144,5 @@ setUpTheme();
 showAccount();
 showView();
 monitor();
+for (const event of ["storage", "pageshow"]) addEventListener(event, followSignOut);
+followSignOut();

@@ -120,25 +120,41 @@ export function describe(error) {
   return message.charAt(0).toUpperCase() + message.slice(1) + (message.endsWith(".") ? "" : ".");
 }
 
+/** @type {Set<unknown>} */
+export const runningActions = new Set();
+
 /**
- * Returns a listener that runs `work`, ignores repeats while it runs, and shows its error in `problems`.
+ * Returns a listener that runs `work`, ignores repeats while it runs, and shows its error in `problems`. If the user
+ * has left the view by then, whatever is in `problems` is shown above the next one.
  * @param {Element} problems
  * @param {() => Promise<unknown>} work
  * @returns {(event: Event) => Promise<void>}
  */
 export function action(problems, work) {
-  let isRunning = false;
   return async (event) => {
     event.preventDefault();
-    if (isRunning) return;
+    if (runningActions.has(work)) return;
     const source = /** @type {Element} */ (event.currentTarget);
-    isRunning = true;
+    const view = source.closest("main > *, #outcomes > *");
+    runningActions.add(work);
     source.ariaBusy = "true";
     fill(problems);
-    await work().catch((error) => fill(problems, notice("bad", describe(error))));
+    // Leaving a view aborts its reads.
+    await work().catch((error) => error?.name === "AbortError" || fill(problems, notice("bad", describe(error))));
     source.ariaBusy = null;
-    isRunning = false;
+    runningActions.delete(work);
+    if (view && !view.isConnected && problems.hasChildNodes()) showOutcome(view, problems);
   };
+}
+
+/** @type {(view: Element, outcome: Element) => void} Shows the outcome of a view that is gone, until it is dismissed. */
+function showOutcome(view, outcome) {
+  const title = h("h2", {}, view.querySelector("h1, h2")?.textContent);
+  const dismiss = h("button", { click: () => section.remove() }, "Dismiss");
+  const bar = h("div", { class: "bar" }, title, view.querySelector(".breadcrumbs"), dismiss);
+  /** @type {HTMLElement} */
+  const section = h("section", { class: "card" }, bar, outcome);
+  document.querySelector("#outcomes")?.append(section);
 }
 
 /**

@@ -2,8 +2,9 @@
 
 import { call, effectiveUser } from "./api.js";
 import { escape, fromWire, prefixRange, preview, toUrl, unescape } from "./bytes.js";
-import { empty, h, table } from "./dom.js";
+import { empty, fill, h, notice, table } from "./dom.js";
 import { hexId } from "./format.js";
+import { release } from "./leaving.js";
 
 /** A key with more levels shows only the last ones. */
 const BREADCRUMBS_MAX = 12;
@@ -29,6 +30,16 @@ export function go(view, argument, message = "", action) {
   Object.assign(flash, { message, action });
   if (location.hash === address(view, argument)) dispatchEvent(new Event("hashchange"));
   else location.hash = address(view, argument);
+}
+
+/**
+ * Ends a successful action: as `go`, unless the user has left its view. The message then goes to its `problems`.
+ * @type {(problems: Element, ...next: Parameters<typeof go>) => void}
+ */
+export function finish(problems, view, argument, message, action) {
+  if (!problems.closest("main")) return fill(problems, notice("good", h("span", {}, message), action));
+  release(problems);
+  go(view, argument, message, action);
 }
 
 /**

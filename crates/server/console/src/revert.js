@@ -1,9 +1,10 @@
 // Plans and writes a revert, as `quorate revert` does. It never overwrites a change that its plan has not seen.
 
 import { call, isDenied, keyspace } from "./api.js";
-import { fromWire, prefixRange, preview, shellQuote } from "./bytes.js";
+import { prefixRange, preview, shellQuote } from "./bytes.js";
 import { sleep } from "./dom.js";
 import { hexId, size } from "./format.js";
+import { changedKeys, commonPrefix, keyOf, REPLAY_POLL_MS, revisionBefore } from "./revision.js";
 
 /** The page holds the old and the current value of every key in a plan. */
 export const KEYS_MAX = 10_000;
@@ -21,9 +22,17 @@ const CLOCK_SKEW_MS = 60_000;
 const NO_COMPACTION = "raise its quota or enlarge the disk, and do not compact, which discards the old values";
 
 const LEASE_LOOKUPS_MAX = 4;
-const REPLAY_POLL_MS = 250;
 
-/** @typedef {{path: Bytes, isPrefix: boolean}} Scope */
+/**
+ * @typedef {object} Scope
+ * @property {Bytes} path
+ * @property {boolean} isPrefix
+ * @property {"missing" | "next"} [selection] Unless it is set, all keys are reverted. "missing" only brings back
+ *   deleted keys, as `--only-missing` does. "next" undoes the revision after the point, of which `path` need only name
+ *   one key: it reverts the keys that this put, and brings back those that it deleted if they are still missing.
+ */
+
+/** @typedef {Scope & {includes: (change: KeyChange) => boolean}} Keys What is compared. */
 /** @typedef {{from_revision: string} | {from_time_millis: string}} Point */
 
 /**
@@ -42,19 +51,17 @@ const REPLAY_POLL_MS = 250;
  * @property {KeyChange[]} leased The others that had a lease then or have one now.
  */
 
-/** @typedef {Difference & Skipped & {timeMs: number | null}} Plan `timeMs` is when the keyspace was at the point. */
+/** @typedef {Difference & Skipped & {scope: Scope, timeMs: number | null}} Plan `timeMs` is when the point was. */
 
 /**
  * @typedef {object} Outcome
- * @property {number} written
+ * @property {number} written Includes the keys that turned out to be reverted already.
+ * @property {number} transactions Those that are known to have been applied.
  * @property {KeyChange[]} conflicts The keys that changed after the plan.
  * @property {KeyChange[]} leaseEnded
  * @property {string} [undoRevision] The revision before the first write.
  * @property {unknown} [error] Why the revert stopped early. Its last transaction may have been written.
  */
-
-/** @type {(change: KeyChange) => Bytes} */
-export const keyOf = ({ before, after }) => fromWire((before ?? after)?.key);
 
 /** @type {(kv: KeyValue | undefined) => number} */
 const valueBytes = (kv) => Math.floor(((kv?.value?.replace(/=+$/, "").length ?? 0) * 3) / 4);
@@ -65,16 +72,43 @@ const requestBytes = (change) => 2 * keyOf(change).length + valueBytes(change.be
 /** @type {(change: KeyChange) => boolean} */
 const isLeased = ({ before, after }) => Boolean(before?.lease ?? after?.lease);
 
+/** @type {(one: KeyValue | undefined, other: KeyValue | undefined) => boolean} */
+const isSame = (one, other) => one?.key === other?.key && one?.value === other?.value && one?.lease === other?.lease;
+
 /** @type {(error: unknown) => string} */
 const messageOf = (error) => (error instanceof Error ? error.message : String(error));
 
-/** @type {(scope: Scope, point: Point, signal: AbortSignal, report: (replay: ReplayProgress) => void) => Promise<Plan>} */
+/** @typedef {[point: Point, signal: AbortSignal, report: import("./revision.js").Report]} Reading */
+
+/** @type {(scope: Scope, ...reading: Reading) => Promise<Plan>} */
 export async function planRevert(scope, point, signal, report) {
-  const difference = await compare(scope, point, signal, report);
+  const keys = await selectKeys(scope, point, signal, report);
+  const difference = await compare(keys, point, signal, report);
   const [writable, leaseEnded] = await splitByLease(difference.changes, signal);
   const [changes, leased] = [writable.filter((change) => !isLeased(change)), writable.filter(isLeased)];
   const timeMs = "from_time_millis" in point ? Number(point.from_time_millis) : await timeOf(difference, signal);
-  return { ...difference, changes, leaseEnded, leased, timeMs };
+  return { ...difference, scope: keys, changes, leaseEnded, leased, timeMs };
+}
+
+/** @type {(change: KeyChange) => boolean} */
+const isMissing = ({ after }) => after === undefined;
+
+/** @type {(scope: Scope, ...reading: Reading) => Promise<Keys>} */
+async function selectKeys(scope, point, signal, report) {
+  if (scope.selection !== "next") return { ...scope, includes: scope.selection ? isMissing : () => true };
+  if (!("from_revision" in point)) throw new Error("Undoing one change needs its revision.");
+  const revision = String(BigInt(point.from_revision) + 1n);
+  const changed = await changedKeys(revision, scope.path, KEYS_MAX, signal, report);
+  if (!changed) throw new Error(`Revision ${revision} has changed none of these keys.`);
+  const { first, last, kinds } = changed;
+  const range = first === last ? { path: first, isPrefix: false } : { path: commonPrefix(first, last), isPrefix: true };
+  // Only the deletion of a range has that many keys.
+  if (!kinds) return { ...range, selection: "missing", includes: isMissing };
+  const includes = (/** @type {KeyChange} */ change) => {
+    const kind = kinds.get(keyOf(change));
+    return kind === "put" || (kind === "deleted" && isMissing(change));
+  };
+  return { ...range, selection: "next", includes };
 }
 
 /**
@@ -101,7 +135,7 @@ export async function hasKeys({ path, isPrefix }, signal) {
 
 /**
  * Reads the history if it reaches back to the point, and otherwise the archive.
- * @type {(...args: Parameters<typeof planRevert>) => Promise<Difference>}
+ * @type {(scope: Keys, ...reading: Reading) => Promise<Difference>}
  */
 async function compare(scope, point, signal, report) {
   const from_revision =
@@ -110,7 +144,7 @@ async function compare(scope, point, signal, report) {
       : (await call("quorate/revision-at", { time_millis: point.from_time_millis }, { signal })).revision;
   if (from_revision) {
     try {
-      if (!scope.isPrefix) return await compareKey(scope.path, from_revision, signal);
+      if (!scope.isPrefix) return await compareKey(scope, from_revision, signal);
       return await comparePages("quorate/diff", scope, { from_revision }, signal, report);
     } catch (error) {
       if (!messageOf(error).includes("compacted")) throw error;
@@ -127,19 +161,18 @@ async function compare(scope, point, signal, report) {
 
 /**
  * A diff would need permission for every key that begins with this one.
- * @type {(key: Bytes, fromRevision: string, signal: AbortSignal) => Promise<Difference>}
+ * @type {(keys: Keys, fromRevision: string, signal: AbortSignal) => Promise<Difference>}
  */
-async function compareKey(key, fromRevision, signal) {
+async function compareKey({ path: key, includes }, fromRevision, signal) {
   const before = (await call("kv/range", { key: btoa(key), revision: fromRevision }, { signal })).kvs?.[0];
   const { header, kvs } = await call("kv/range", { key: btoa(key) }, { signal });
   const after = kvs?.[0];
-  const isSame = before?.key === after?.key && before?.value === after?.value && before?.lease === after?.lease;
-  const changes = isSame ? [] : [{ before, after }];
+  const changes = isSame(before, after) ? [] : [{ before, after }].filter(includes);
   return { fromRevision, revision: header.revision, clusterId: header.cluster_id, changes };
 }
 
-/** @type {(route: "quorate/diff" | "quorate/archive-diff", ...args: Parameters<typeof planRevert>) => Promise<Difference>} */
-async function comparePages(route, { path, isPrefix }, point, signal, report) {
+/** @type {(route: "quorate/diff" | "quorate/archive-diff", keys: Keys, ...reading: Reading) => Promise<Difference>} */
+async function comparePages(route, { path, isPrefix, includes }, point, signal, report) {
   const request = { prefix: btoa(path), ...point, start: "", revision: "0", limit: isPrefix ? 0 : 1 };
   const changes = [];
   let bytes = 0;
@@ -151,7 +184,7 @@ async function comparePages(route, { path, isPrefix }, point, signal, report) {
       continue;
     }
     for (const change of page.changes ?? []) {
-      if (!isPrefix && keyOf(change) !== path) continue;
+      if ((!isPrefix && keyOf(change) !== path) || !includes(change)) continue;
       changes.push(change);
       bytes += keyOf(change).length + valueBytes(change.before) + valueBytes(change.after);
     }
@@ -259,16 +292,17 @@ const withAdvice = (error) =>
  */
 export async function applyRevert(plan, report) {
   /** @type {Outcome} */
-  const outcome = { written: 0, conflicts: [], leaseEnded: [...plan.leaseEnded] };
+  const outcome = { written: 0, transactions: 0, conflicts: [], leaseEnded: [...plan.leaseEnded] };
   const all = batches(plan.changes);
   let doneKeys = 0;
+  const isUnhindered = () => outcome.conflicts.length === 0 && outcome.leaseEnded.length === plan.leaseEnded.length;
   try {
     for (const batch of all) {
       const { header } = await call("kv/range", { key: btoa(keyOf(batch[0])), count_only: true });
       if (header.cluster_id !== plan.clusterId)
         throw new Error("another keyspace has taken this name since the preview");
       let rest = await attempt(batch, outcome);
-      while (rest.length > 0 && all.length > 1) rest = await attempt(rest, outcome);
+      while (rest.length > 0 && (all.length > 1 || isUnhindered())) rest = await attempt(rest, outcome);
       report((doneKeys += batch.length));
     }
   } catch (error) {
@@ -294,13 +328,19 @@ async function attempt(batch, outcome) {
   }
   if (response.succeeded) {
     outcome.written += batch.length;
+    outcome.transactions += 1;
     outcome.undoRevision ??= revisionBefore(response.header.revision);
     return [];
   }
   const current = (response.responses ?? []).map(({ response_range }) => response_range?.kvs?.[0]);
-  const conflicts = batch.filter(({ after }, index) => after?.mod_revision !== current[index]?.mod_revision);
-  outcome.conflicts.push(...conflicts);
-  return batch.filter((change) => !conflicts.includes(change));
+  const changed = batch.filter(({ after }, index) => after?.mod_revision !== current[index]?.mod_revision);
+  for (const change of changed) {
+    // A key that is already as it should be is no conflict. It may be this very write, repeated after a lost reply.
+    const now = (await call("kv/range", { key: btoa(keyOf(change)) })).kvs?.[0];
+    if (isSame(change.before, now)) outcome.written += 1;
+    else outcome.conflicts.push(change);
+  }
+  return batch.filter((change) => !changed.includes(change));
 }
 
 /** @type {(change: KeyChange) => object} */
@@ -321,17 +361,15 @@ function transaction(batch) {
   };
 }
 
-/** @type {(revision: string) => string} */
-export const revisionBefore = (revision) => String(BigInt(revision) - 1n);
-
 /** @type {(plan: Plan) => string} As the command line prints it. */
 export const clusterName = ({ clusterId }) => hexId(clusterId).replace(/^0+(?=.)/, "");
 
-/** @type {(prefix: Bytes, plan: Plan) => string | null} Null if no command line can hold the prefix. */
-export function revertCommand(prefix, plan) {
+/** @type {(plan: Plan) => string | null} Null if no command line can hold the prefix. */
+export function revertCommand(plan) {
+  const { path: prefix, selection } = plan.scope;
   if (prefix.includes("\0")) return null;
   const target = `--cluster-id ${clusterName(plan)}${keyspace && ` --keyspace ${shellQuote(keyspace)}`}`;
-  const options = `--to-revision ${plan.fromRevision} ${target}`;
+  const options = `${selection ? "--only-missing " : ""}--to-revision ${plan.fromRevision} ${target}`;
   const word = shellQuote(prefix);
   return prefix.startsWith("-") ? `quorate revert ${options} -- ${word}` : `quorate revert ${word} ${options}`;
 }

@@ -25,6 +25,8 @@ export function keyspaceSelector(hash) {
     event.preventDefault();
     if ((input.value === "default" ? "" : input.value) !== keyspace && input.reportValidity()) {
       location.assign(keyspaceAddress(input.value, hash()));
+      // The user may choose to stay, or come back with the Back button.
+      input.value = keyspace;
     }
   };
   /** @type {HTMLInputElement} */
@@ -41,7 +43,5 @@ export function keyspaceSelector(hash) {
     focus,
     change: select,
   });
-  // The Back button can restore this page with the name that was typed to leave it.
-  addEventListener("pageshow", () => (input.value = keyspace));
   return h("form", { class: "selector", submit: select }, input, suggestions);
 }

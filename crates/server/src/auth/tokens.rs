@@ -69,13 +69,25 @@ impl Tokens {
         let invalid = || rejected(Rejection::InvalidAuthToken);
         match self {
             Self::Simple => {
-                let (secret, index) = token.split_once('.').ok_or_else(invalid)?;
-                let index = index.parse().map_err(|_| invalid())?;
-                node.token_caller(&token_id(secret), LogIndex::new(index)).await.map_err(status)
+                let (id, index) = parse_simple(token).ok_or_else(invalid)?;
+                node.token_caller(&id, index).await.map_err(status)
             }
             Self::Jwt(jwt) => jwt.caller(token, keyspace_claim(node).as_deref()).ok_or_else(invalid),
         }
     }
+
+    /// The ID under which the token can be revoked. A JWT has none.
+    pub fn revocable_id(&self, token: &str) -> Option<TokenId> {
+        match self {
+            Self::Simple => parse_simple(token).map(|(id, _)| id),
+            Self::Jwt(_) => None,
+        }
+    }
+}
+
+fn parse_simple(token: &str) -> Option<(TokenId, LogIndex)> {
+    let (secret, index) = token.split_once('.')?;
+    Some((token_id(secret), LogIndex::new(index.parse().ok()?)))
 }
 
 /// Not the name, because a token must not be valid in a later keyspace of the same name.

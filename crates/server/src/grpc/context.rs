@@ -10,6 +10,7 @@ use crate::request::connection::Remote;
 use crate::request::method::Method;
 use crate::request::status::{rejected, status};
 use http::HeaderValue;
+use quorate_core::auth::TokenId;
 use quorate_core::{AuthState, Caller, Rejection};
 use quorate_node::{Error, LocalKeyspace, Node};
 use std::ops::Deref;
@@ -23,6 +24,11 @@ use tonic::Status;
 const REAUTHENTICATIONS_MAX: u32 = 32;
 
 const CATCH_UP_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+
+fn token_text(header: &HeaderValue) -> Option<&str> {
+    let text = header.to_str().ok()?;
+    Some(text.strip_prefix("Bearer ").unwrap_or(text))
+}
 
 /// A client's credentials and its handle to the server.
 #[derive(Clone)]
@@ -76,8 +82,8 @@ impl RequestContext {
     }
 
     /// Returns a copy for a call that waits after its credentials were accepted. The client cannot renew the token of a
-    /// call in flight, so reauthenticating keeps the user without looking at the token again. It still fails once the
-    /// user is deleted or its password changes, and requests are checked against the current permissions.
+    /// call in flight, so reauthenticating keeps the user after the token has expired. It still fails once the user
+    /// signs out, is deleted or gets a new password, and requests are checked against the current permissions.
     pub fn outliving_token(&self) -> Self {
         Self { outlives_token: true, ..self.clone() }
     }
@@ -113,9 +119,12 @@ impl RequestContext {
     /// a certificate can name its user.
     ///
     /// # Errors
-    /// Fails if the user was deleted or has a new password.
+    /// Fails if the user was deleted, has a new password or has signed out.
     pub fn current_caller(&self, auth: &AuthState) -> Result<Caller, Rejection> {
         let Some(name) = self.user() else { return Ok(self.certificate_caller(auth)) };
+        if self.simple_token().is_some_and(|token| self.system.is_token_revoked(&token)) {
+            return Err(Rejection::InvalidAuthToken);
+        }
         auth.check_user(self.node.caller())?;
         Ok(auth.authenticated_caller(name))
     }
@@ -145,8 +154,14 @@ impl RequestContext {
     }
 
     async fn token_caller(&self, token: &HeaderValue) -> Result<Caller, Status> {
-        let token = token.to_str().map_err(|_| rejected(Rejection::InvalidAuthToken))?;
-        self.tokens.caller(&self.system, token.strip_prefix("Bearer ").unwrap_or(token)).await
+        let token = token_text(token).ok_or_else(|| rejected(Rejection::InvalidAuthToken))?;
+        self.tokens.caller(&self.system, token).await
+    }
+
+    /// The simple token that has identified the client, if one has.
+    pub fn simple_token(&self) -> Option<TokenId> {
+        let Credentials::Token(token) = &self.credentials else { return None };
+        self.user().and_then(|_| self.tokens.revocable_id(token_text(token)?))
     }
 
     /// Without a quorum, this member's own state decides, and that may be stale.

@@ -3,7 +3,7 @@
 //! INVARIANT(stream-rights): a stream is checked after it has produced a response and before that is sent. The replica
 //! applies its log in order, so no response has data from after the change that took the rights away.
 //!
-//! Only the user counts, not its token: a client cannot renew the token of an open call.
+//! A token's expiry does not count, because a client cannot renew the token of an open call. Its revocation does.
 
 use super::Rule;
 use super::context::RequestContext;
@@ -17,8 +17,8 @@ pub struct Rights {
     rule: Rule,
     /// The ranges that it reads, by watcher.
     reads: HashMap<i64, KeyRange>,
-    /// The auth state in which all of that was last confirmed.
-    checked: Option<AuthVersion>,
+    /// The auth state and the number of revoked tokens with which all of that was last confirmed.
+    checked: Option<(AuthVersion, u64)>,
     changes: watch::Receiver<()>,
 }
 
@@ -55,7 +55,7 @@ impl Rights {
         self.reads.remove(&watch_id);
     }
 
-    /// Checks the rights again if the auth state has changed.
+    /// Checks the rights again if the auth state has changed, or a token was revoked.
     ///
     /// # Errors
     /// `Unavailable`, after which a client logs in again and resumes, and is then denied only what it has lost. Go's
@@ -65,7 +65,7 @@ impl Rights {
             return Ok(());
         }
         let auth = ctx.system.auth();
-        let version = Some(AuthVersion::of(&auth));
+        let version = Some((AuthVersion::of(&auth), ctx.system.token_revocations()));
         if self.checked != version {
             // The text has none of etcd's errors, which clients would take for the final answer.
             self.check_in(ctx, &auth)

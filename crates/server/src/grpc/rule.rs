@@ -42,7 +42,7 @@ impl Method {
             Self::Lock | Self::Unlock => Rule::Keys,
             Self::Campaign | Self::Proclaim | Self::Leader | Self::Observe | Self::Resign => Rule::Keys,
             Self::Watch => Rule::Watchers,
-            Self::LeaseGrant | Self::RevisionAt => Rule::User,
+            Self::LeaseGrant | Self::RevisionAt | Self::SignOut => Rule::User,
             Self::MemberList | Self::Status | Self::ClusterHealth | Self::MaintenanceProgress => Rule::User,
             Self::MemberZone | Self::MemberReport | Self::ClusterOverview => Rule::User,
             Self::Alarm => Rule::RootToChange,
@@ -95,6 +95,8 @@ impl Method {
             // These are checked after a read index.
             Self::LeaseTimeToLive | Self::LeaseLeases | Self::ArchiveDiff | Self::ArchiveRead => None,
             Self::UserGet | Self::UserList | Self::RoleGet | Self::RoleList => None,
+            // It affects only the token that the caller has presented.
+            Self::SignOut => None,
             // A renewal must not wait for a slow replica. A relieved one ends the stream.
             Self::LeaseKeepAlive => None,
         }

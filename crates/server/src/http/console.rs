@@ -34,9 +34,11 @@ const FILES: &[(&str, &str)] = files![
     "icon.svg",
     "index.html",
     "kubernetes.js",
+    "leaving.js",
     "monitor.js",
     "navigation.js",
     "revert.js",
+    "revision.js",
     "selector.js",
     "session.js",
     "settings.js",
@@ -58,6 +60,7 @@ const FILES: &[(&str, &str)] = files![
     "views/search.js",
     "views/trash.js",
     "views/usage.js",
+    "write.js",
 ];
 
 /// The console's routes. The redirects are relative, so they also work under a reverse proxy's path.

@@ -90,7 +90,7 @@ impl Namespace {
             | Reflection | ReflectionAlpha | ClusterHealth | MaintenanceProgress | MemberZone | MemberReport
             | ClusterOverview | KeyspaceCreate | KeyspaceRestore | KeyspaceUpdate | KeyspaceDelete | KeyspaceList
             | MemberDrain | RevisionAt | KeyspaceRecover | ScaleDown | Recover | TrashList | TrashRestore
-            | TrashPurge | KeyspaceUndelete => {
+            | TrashPurge | KeyspaceUndelete | SignOut => {
                 return None;
             }
         })

@@ -80,7 +80,7 @@ impl Method {
                 Class::Administration
             }
             Self::MemberAdd | Self::MemberRemove | Self::MemberUpdate | Self::MemberPromote => Class::Administration,
-            Self::AuthEnable | Self::AuthDisable => Class::Administration,
+            Self::AuthEnable | Self::AuthDisable | Self::SignOut => Class::Administration,
             Self::UserAdd | Self::UserGet | Self::UserList | Self::UserDelete => Class::Administration,
             Self::UserChangePassword | Self::UserGrantRole | Self::UserRevokeRole => Class::Administration,
             Self::RoleAdd | Self::RoleGet | Self::RoleList | Self::RoleDelete => Class::Administration,

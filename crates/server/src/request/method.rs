@@ -120,6 +120,7 @@ methods! {
     MemberReport Unary "/quorate.v1.Diagnostics/MemberReport";
     ClusterOverview Unary "/quorate.v1.Overview/ClusterOverview";
     Top Unary "/quorate.v1.Activity/Top";
+    SignOut Unary "/quorate.v1.Session/SignOut";
     List Unary "/quorate.v1.Browse/List";
     History Unary "/quorate.v1.Browse/History";
     Diff Unary "/quorate.v1.Browse/Diff";
@@ -190,6 +191,7 @@ impl Method {
                 | Self::RoleGrantPermission
                 | Self::RoleRevokePermission
                 | Self::Authenticate
+                | Self::SignOut
                 | Self::Lock
                 | Self::Campaign
                 | Self::Proclaim
@@ -273,7 +275,8 @@ impl Method {
 
     /// Whether every replica gives the same response, so that one with a faulty disk can forward the call.
     pub fn suits_any_replica(self) -> bool {
-        let is_replicated = self.needs_data() || self.names().0 == "etcdserverpb.Auth" || self == Self::Alarm;
+        let is_replicated =
+            self.needs_data() || self.names().0 == "etcdserverpb.Auth" || matches!(self, Self::Alarm | Self::SignOut);
         is_replicated && !matches!(self, Self::Hash | Self::HashKv)
     }
 

@@ -8,6 +8,8 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::auth_client::AuthClient;
 use quorate_proto::etcdserverpb::cluster_client::ClusterClient;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
+use quorate_proto::quorate_v1::SignOutRequest;
+use quorate_proto::quorate_v1::session_client::SessionClient;
 use quorate_proto::v3electionpb::election_client::ElectionClient;
 use quorate_proto::v3electionpb::{CampaignRequest, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest};
 use quorate_proto::v3lockpb::LockRequest;
@@ -359,6 +361,23 @@ async fn a_watch_ends_when_its_user_loses_the_right_to_it() {
         assert_eq!([next_outcome(&mut busy).await, next_outcome(&mut idle).await], [RIGHTS_LOST; 2], "{change:?}");
         server.server.shutdown().await;
     }
+}
+
+#[tokio::test]
+async fn signing_out_ends_one_token_and_its_streams() {
+    let server = TestServer::with_users(&[]).await;
+    let (revoked, other) = (server.token("ann").await, server.token("ann").await);
+    let mut ended = server.open_watch(Some(&revoked), "a/1").await;
+    let mut continued = server.open_watch(Some(&other), "a/1").await;
+    let mut session = SessionClient::new(server.channel().await);
+    assert_eq!(outcome(session.sign_out(SignOutRequest::default()).await), NO_NAME);
+
+    let response = session.sign_out(with_token(Some(&revoked), SignOutRequest::default())).await.unwrap();
+    assert!(response.into_inner().is_revoked);
+    assert_eq!(server.put(Some(&revoked), "a/1").await, BAD_TOKEN);
+    assert_eq!(server.put(Some(&other), "a/1").await, "ok");
+    assert_eq!([next_outcome(&mut ended).await, next_outcome(&mut continued).await], [RIGHTS_LOST, "ok"]);
+    server.server.shutdown().await;
 }
 
 #[tokio::test]

@@ -104,7 +104,8 @@ impl Model {
                 | SystemChange::UserRemove(_)
                 | SystemChange::RoleSet(..)
                 | SystemChange::RoleRemove(_)
-                | SystemChange::TokenAssign { .. } => self.auth.apply_change(change),
+                | SystemChange::TokenAssign { .. }
+                | SystemChange::TokenRevoke(_) => self.auth.apply_change(change),
             }
         }
     }

@@ -66,7 +66,7 @@ impl LocalKeyspace {
         }
     }
 
-    /// Signaled after users, roles or the authentication switch may have changed.
+    /// Signaled after users, roles or the authentication switch may have changed, or a token was revoked.
     pub fn watch_auth(&self) -> tokio::sync::watch::Receiver<()> {
         self.group().state.watch_auth()
     }

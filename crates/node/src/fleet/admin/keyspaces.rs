@@ -7,6 +7,7 @@ use super::checks::{
 use super::deletion::Deletions;
 use crate::cluster::catalog::{CatalogEdit, Deleted};
 use crate::common::keyspace_kind::KeyspaceKind;
+use crate::data_dir::identity::keyspace_cluster_id;
 use crate::fleet::error::KeyspaceError;
 use crate::fleet::local_catalog::{Edited, LocalCatalog};
 use crate::fleet::placement;
@@ -14,6 +15,7 @@ use crate::fleet::placement::loads::Loads;
 use crate::fleet::settings::{self, invalid};
 use crate::fleet::survey::{Survey, Surveyor};
 use crate::keyspace::Group;
+use quorate_core::ClusterId;
 use quorate_proto::fleet_v1::{Create, KeyspaceRecord, Predecessor, Replace, Replica, Restore, Staged, SurveyedDelete};
 use quorate_proto::quorate_v1::{KeyspaceSettings, KeyspaceUpdateRequest};
 use std::sync::Arc;
@@ -23,6 +25,7 @@ const PREDECESSORS_MAX: usize = 8;
 
 pub(crate) struct KeyspaceAdmin {
     pub cluster: Arc<Group>,
+    pub cluster_id: ClusterId,
     pub catalog: Arc<LocalCatalog>,
     pub surveyor: Arc<Surveyor>,
 }
@@ -161,6 +164,12 @@ impl KeyspaceAdmin {
                     return update_default(edit, request.settings.unwrap_or_default(), &survey);
                 }
                 let old = named(edit.base, &request.name)?;
+                if request.cluster_id != 0 && request.cluster_id != keyspace_cluster_id(self.cluster_id, old.id).get() {
+                    let name = &old.name;
+                    return invalid(format!(
+                        "another keyspace has taken the name {name:?} meanwhile; nothing was changed"
+                    ));
+                }
                 let settings = old.settings.clone().unwrap_or_default();
                 let settings = settings::merge(&settings, request.settings.unwrap_or_default())?;
                 let new = KeyspaceRecord { settings: Some(storable(settings, &survey)), ..old.clone() };

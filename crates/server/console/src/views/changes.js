@@ -6,9 +6,8 @@ import { badge, changeBadge, describe, fill, h, heading, notice, patch, sleep, t
 import { clock, count, plural } from "../format.js";
 import { decode, isEncoded } from "../kubernetes.js";
 import { breadcrumbs, jumpForm, link, permissions } from "../navigation.js";
-import { revisionBefore } from "../revert.js";
 import { pastChanges } from "./past.js";
-import { revertLink } from "./revert.js";
+import { revertLink, undoLink } from "./revert.js";
 
 const ROWS_MAX = 200;
 const DRAW_MS = 250;
@@ -103,7 +102,7 @@ function cells(event) {
     changeBadge(event),
     link("history", fromWire(kv.key)),
     valueCell(fromWire(kv.value)),
-    revertLink({ path: fromWire(kv.key), isPrefix: false }, revisionBefore(kv.mod_revision), "Revert to before this"),
+    undoLink(kv.mod_revision, fromWire(kv.key), "Revert to before this"),
   ];
 }
 

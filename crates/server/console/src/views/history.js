@@ -1,13 +1,12 @@
 // A key's versions, each with its difference from the one before.
 
 import { read } from "../api.js";
-import { fromWire, parentOf } from "../bytes.js";
+import { fromWire } from "../bytes.js";
 import { diffViewer } from "../diff.js";
 import { action, badge, changeBadge, empty, fill, h, heading, loading } from "../dom.js";
 import { count, dateTime, size, timeZone } from "../format.js";
 import { breadcrumbs, link } from "../navigation.js";
-import { revisionBefore } from "../revert.js";
-import { revertLink } from "./revert.js";
+import { revertLink, undoLink } from "./revert.js";
 
 const PAGE = 20;
 
@@ -53,7 +52,6 @@ function version(key, event, previous, newest) {
   const [value, revision] = [fromWire(kv.value), count(kv.mod_revision)];
   // The oldest version outlives the revision that wrote it.
   const readableAt = BigInt(kv.mod_revision) < compactRevision ? String(compactRevision) : kv.mod_revision;
-  const prefix = { path: parentOf(key), isPrefix: true };
   const isCreation = kv.version === "1";
   return h(
     "section",
@@ -65,7 +63,7 @@ function version(key, event, previous, newest) {
       changeBadge(event),
       timeMs > 0 && h("time", { datetime: new Date(timeMs).toISOString(), title: timeZone() }, dateTime(timeMs)),
       h("span", { class: "muted" }, !type && `Version ${count(kv.version)}, ${size(value.length)}`),
-      type && prefix.path !== "" && revertLink(prefix, revisionBefore(kv.mod_revision), "Revert prefix to before this"),
+      type && undoLink(kv.mod_revision, key, "Undo this deletion"),
       event === newest
         ? !type && badge("plain", "Current")
         : revertLink({ path: key, isPrefix: false }, readableAt, "Revert to this"),

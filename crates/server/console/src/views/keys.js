@@ -4,9 +4,8 @@ import { call, isDenied, read } from "../api.js";
 import { fromWire, parentOf, prefixRange, preview } from "../bytes.js";
 import { action, confirm, empty, fill, h, heading, loading, table } from "../dom.js";
 import { count, plural } from "../format.js";
-import { breadcrumbs, go, jumpForm, leaseLink, link, permissions } from "../navigation.js";
-import { revisionBefore } from "../revert.js";
-import { revertLink } from "./revert.js";
+import { breadcrumbs, finish, jumpForm, leaseLink, link, permissions } from "../navigation.js";
+import { revertLink, undoLink } from "./revert.js";
 import { searchForm } from "./search.js";
 
 const PAGE = 100;
@@ -14,7 +13,7 @@ const PAGE = 100;
 /** @type {View} */
 export async function keysView(main, prefix, signal) {
   const [problems, content] = [h("div"), h("div", { class: "page" }, loading())];
-  const remove = action(problems, () => deletePrefix(prefix));
+  const remove = action(problems, () => deletePrefix(prefix, problems));
   fill(
     main,
     heading(
@@ -69,8 +68,8 @@ export async function keysView(main, prefix, signal) {
   else fill(content, empty(prefix ? "No keys with this prefix" : "No keys yet", link("new", prefix, "Create one", "")));
 }
 
-/** @type {(prefix: Bytes) => Promise<void>} */
-async function deletePrefix(prefix) {
+/** @type {(prefix: Bytes, problems: Element) => Promise<void>} */
+async function deletePrefix(prefix, problems) {
   const range = prefixRange(prefix);
   const counted = await call("kv/range", { ...range, count_only: true });
   if (!counted.count) throw new Error("There are no keys with this prefix.");
@@ -85,6 +84,6 @@ async function deletePrefix(prefix) {
   });
   if (!succeeded) throw new Error("Keys were added after the count, so nothing was deleted. Try again.");
   const deleted = responses?.[0].response_delete_range?.deleted;
-  const undo = revertLink({ path: prefix, isPrefix: true }, revisionBefore(header.revision), "Undo");
-  go("keys", parentOf(prefix), `Deleted ${plural(deleted, "key")}.`, deleted ? undo : undefined);
+  const undo = undoLink(header.revision, prefix, "Undo");
+  finish(problems, "keys", parentOf(prefix), `Deleted ${plural(deleted, "key")}.`, deleted ? undo : undefined);
 }

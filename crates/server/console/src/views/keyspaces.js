@@ -5,8 +5,9 @@ import { keyspaceBackup } from "../backup.js";
 import { action, badge, card, checkboxField, describe, empty, facts, field, fill, h, heading } from "../dom.js";
 import { loading, notice, patch, sleep, table } from "../dom.js";
 import { count, duration, size } from "../format.js";
+import { draftForm, release } from "../leaving.js";
 import { cluster } from "../monitor.js";
-import { go, link } from "../navigation.js";
+import { finish, link } from "../navigation.js";
 import { keyspaceAddress, NAME_PATTERN } from "../selector.js";
 import { settingsForm } from "../settings.js";
 
@@ -109,19 +110,15 @@ export const newKeyspaceView = inDefaultKeyspace(async (main) => {
   const password = h("input", { type: "password", autocomplete: "new-password" });
   const submit = action(problems, async () => {
     const request = { name: name.value, settings: settings.changes(), root_password: password.value };
-    const { root_password } = await call("quorate/keyspace/create", request);
-    if (!root_password) return go("keyspace", request.name, "Created.");
-    const secret = card(
-      "Root password",
-      h("code", {}, root_password),
-      h("p", {}, "Store it now. It cannot be shown again."),
-      h("div", { class: "actions" }, link("keyspace", request.name, "Continue", "button solid")),
-    );
-    fill(main, heading(`Keyspace ${request.name} created`), secret);
+    // The reply has the only copy of a generated password, so it is awaited however long it takes.
+    const { root_password } = await call("quorate/keyspace/create", request, { timeoutMs: 0 });
+    if (!root_password) return finish(problems, "keyspace", request.name, "Created.");
+    const secret = passwordCard(request.name, root_password);
+    if (main.isConnected) fill(main, heading(`Keyspace ${request.name} created`), secret);
+    else fill(problems, secret);
   });
-  const form = h(
-    "form",
-    { class: "card", submit },
+  const form = draftForm(
+    submit,
     field("Name", name, "Up to 63 lowercase letters, digits and inner hyphens."),
     settings.element,
     field(
@@ -141,10 +138,24 @@ export const newKeyspaceView = inDefaultKeyspace(async (main) => {
   name.focus();
 });
 
+/** @type {(name: string, password: string) => HTMLElement} */
+function passwordCard(name, password) {
+  const next = link("keyspace", name, "Continue", "button solid");
+  const secret = card(
+    "Root password",
+    h("code", {}, password),
+    h("p", {}, `Store it now. It opens keyspace ${name}, and cannot be shown again.`),
+    h("div", { class: "actions" }, next),
+  );
+  secret.dataset.unsaved = "The root password cannot be shown again.";
+  next.addEventListener("click", () => release(secret));
+  return secret;
+}
+
 export const keyspaceView = inDefaultKeyspace(async (main, wanted, signal) => {
   const first = await loadKeyspaces(wanted || "default", signal);
-  const [{ name, settings = {} }, content] = [first[0], h("div", { class: "page" })];
-  const forms = name === "default" ? [] : [updateForm(name, settings), deleteForm(first[0])];
+  const [{ name }, content] = [first[0], h("div", { class: "page" })];
+  const forms = name === "default" ? [] : [updateForm(first[0]), deleteForm(first[0])];
   fill(main, heading(`Keyspace ${name}`, openLink(name, "Open", "button")), content, ...forms);
   await followKeyspaces(content, name, first, signal, ([keyspace]) => details(keyspace));
 });
@@ -175,15 +186,15 @@ function details(keyspace) {
   ];
 }
 
-/** @type {(name: string, current: KeyspaceSettings) => HTMLElement} */
-function updateForm(name, current) {
+/** @type {(keyspace: Keyspace) => HTMLElement} */
+function updateForm({ name, cluster_id, settings: current = {} }) {
   const [problems, settings] = [h("div"), settingsForm(current)];
   const submit = action(problems, async () => {
-    await call("quorate/keyspace/update", { name, settings: settings.changes() });
-    go("keyspace", name, "Saved.");
+    await call("quorate/keyspace/update", { name, cluster_id, settings: settings.changes() });
+    finish(problems, "keyspace", name, "Saved.");
   });
   const buttons = h("div", { class: "actions" }, h("button", { class: "solid" }, "Save"));
-  return h("form", { class: "card", submit }, h("h2", {}, "Settings"), settings.element, problems, buttons);
+  return draftForm(submit, h("h2", {}, "Settings"), settings.element, problems, buttons);
 }
 
 /** @type {(keyspace: Keyspace) => HTMLElement} */
@@ -203,7 +214,7 @@ function deleteForm({ name, cluster_id, settings: { protect } = {} }) {
         : "Its data is erased.",
       response.is_backup_behind && "Its backup may lack the last writes.",
     ];
-    go("keyspaces", "", sentences.filter(Boolean).join(" "));
+    finish(problems, "keyspaces", "", sentences.filter(Boolean).join(" "));
   });
   return h(
     "form",

@@ -1,12 +1,12 @@
 // The revisions that have changed the keys under a prefix, newest first. It reads the backup only when asked.
 
 import { call } from "../api.js";
-import { fromWire, parentOf, preview } from "../bytes.js";
+import { fromWire, preview } from "../bytes.js";
 import { action, badge, checkboxField, fill, h, sleep } from "../dom.js";
 import { count, dateTime, plural, timeZone } from "../format.js";
 import { link } from "../navigation.js";
-import { revisionBefore } from "../revert.js";
-import { progress, revertLink } from "./revert.js";
+import { commonPrefix } from "../revision.js";
+import { progress, undoLink } from "./revert.js";
 
 const PAGE = 50;
 const REPLAY_POLL_MS = 250;
@@ -81,14 +81,6 @@ async function readBackup(changes, status, signal) {
   }
 }
 
-/** @type {(first: Bytes, last: Bytes) => Bytes} What both begin with, up to a slash if it has one. */
-function commonPrefix(first, last) {
-  let length = 0;
-  while (length < first.length && first[length] === last[length]) length++;
-  const common = first.slice(0, length);
-  return parentOf(`${common}.`) || common;
-}
-
 /** @type {(change: RevisionChanges) => HTMLElement} The revert covers only the keys of that change, or their prefix. */
 function changeItem({ revision, time_seconds, puts = "0", deletions = "0", first_key, last_key }) {
   const [first, last] = [fromWire(first_key), fromWire(last_key)];
@@ -105,6 +97,6 @@ function changeItem({ revision, time_seconds, puts = "0", deletions = "0", first
     scope.isPrefix
       ? h("span", { class: "code" }, scope.path ? `${keys} under ${preview(scope.path)}` : keys)
       : link("history", first),
-    revertLink(scope, revisionBefore(revision), "Revert to before this"),
+    undoLink(revision, scope.path, "Revert to before this"),
   );
 }

@@ -8,43 +8,97 @@ import { action, badge, card, confirm, describe, empty, facts, field, fill, h, h
 import { loading, notice } from "../dom.js";
 import { count, dateTime, duration, plural, size, timeZone } from "../format.js";
 import { breadcrumbs, go, link } from "../navigation.js";
-import { applyRevert, batches, BYTES_MAX, checkRevert, clusterName, hasKeys, keyOf, KEYS_MAX } from "../revert.js";
+import { applyRevert, batches, BYTES_MAX, checkRevert, clusterName, hasKeys, KEYS_MAX } from "../revert.js";
 import { planRevert, revertCommand } from "../revert.js";
-import { isJsonDocument, jsonError } from "../value.js";
+import { keyOf, revisionBefore } from "../revision.js";
+import { formatSwitch, isJsonDocument, jsonError } from "../value.js";
+import { findDamage } from "../write.js";
 
 /** @import { Outcome, Plan, Point, Scope } from "../revert.js" */
 
 const PAGE = 50;
 
+/** @type {Omit<Scope, "path">[]} Each has a view. */
+const KINDS = [
+  { isPrefix: true },
+  { isPrefix: false },
+  { isPrefix: true, selection: "missing" },
+  { isPrefix: false, selection: "missing" },
+  { isPrefix: true, selection: "next" },
+];
+
 /** @type {(scope: Scope) => string} */
-const viewOf = ({ isPrefix }) => (isPrefix ? "revert" : "revert-key");
+function viewOf({ isPrefix, selection }) {
+  if (selection === "next") return "revert-next";
+  if (!isPrefix) return selection ? "revert-missing-key" : "revert-key";
+  return selection ? "revert-missing" : "revert";
+}
 
 /** @type {(scope: Scope, point: string, label: string) => HTMLElement} */
 export const revertLink = (scope, point, label) => link(viewOf(scope), `${point}/${scope.path}`, label, "button");
 
-/** @type {(isPrefix: boolean) => View} */
-const revertView = (isPrefix) => async (main, argument, signal) => {
+/**
+ * Reverts only the keys that one revision has changed, and keeps a deleted key that has been written again.
+ * @type {(revision: string, path: Bytes, label: string) => HTMLElement} `path` is one of them, or a prefix of one.
+ */
+export const undoLink = (revision, path, label) =>
+  revertLink({ path, isPrefix: true, selection: "next" }, revisionBefore(revision), label);
+
+/** @type {(kind: Omit<Scope, "path">) => View} */
+const revertView = (kind) => async (main, argument, signal) => {
   const [, text = "", path = ""] = /^([^/]*)\/?(.*)$/s.exec(argument) ?? [];
-  const [scope, point, content] = [{ path, isPrefix }, parsePoint(text), h("div", { class: "page" })];
-  const top = [heading(isPrefix ? "Revert prefix" : "Revert key"), breadcrumbs("keys", path)];
-  const form = pointForm(scope, point);
-  fill(main, ...top, form, content);
+  const [asked, point, content] = [{ ...kind, path }, parsePoint(text), h("div", { class: "page" })];
+  const top = h("div", { class: "page" });
+  const showTop = (/** @type {Scope} */ scope) => {
+    const title = heading(scope.isPrefix ? "Revert prefix" : "Revert key", selectionSwitch(scope, text));
+    fill(top, title, breadcrumbs("keys", scope.path), scope.selection !== "next" && form);
+  };
+  const form = pointForm(asked, point);
+  showTop(asked);
+  fill(main, top, content);
   if (!point) return;
   // An edit outdates the preview and its button, even if they have yet to arrive. The outcome of a revert stays.
   form.addEventListener("input", () => "written" in content.dataset || content.remove());
   fill(content, loading());
-  const plan = await planRevert(scope, point, signal, ({ done_bytes, total_bytes }) =>
+  const plan = await planRevert(asked, point, signal, ({ done_bytes, total_bytes }) =>
     fill(content, progress("Reading the backup", Number(done_bytes ?? 0), Number(total_bytes ?? 0))),
   );
-  if (plan.isTooLarge) return fill(content, tooLarge(path, plan));
-  if (plan.changes.length + plan.leaseEnded.length + plan.leased.length > 0) return showPlan(content, scope, plan);
-  const reason = (await hasKeys(scope, signal))
-    ? `There is no difference from revision ${count(plan.fromRevision)}.`
-    : "No key matches, now or at that point. Check the keyspace, and whether the keys begin with a slash.";
-  fill(content, empty("Nothing to revert", reason));
+  if (asked.selection === "next") showTop(plan.scope);
+  if (plan.isTooLarge) return fill(content, tooLarge(plan));
+  if (plan.changes.length + plan.leaseEnded.length + plan.leased.length > 0) return showPlan(content, plan);
+  fill(content, empty("Nothing to revert", await whyNothing(plan, signal)));
 };
 
-export const [revertPrefixView, revertKeyView] = [revertView(true), revertView(false)];
+/** @type {[name: string, view: View][]} */
+export const revertViews = KINDS.map((kind) => [viewOf({ ...kind, path: "" }), revertView(kind)]);
+
+/** @type {(scope: Scope, point: string) => HTMLElement} */
+function selectionSwitch(scope, point) {
+  /** @type {Map<string, Scope["selection"]>} */
+  const choices = new Map([
+    ["Only this change", "next"],
+    ["Only missing keys", "missing"],
+    ["Every difference", undefined],
+  ]);
+  if (scope.selection !== "next") choices.delete("Only this change");
+  const names = Array.from(choices.keys());
+  const select = (/** @type {string} */ name) =>
+    go(viewOf({ ...scope, selection: choices.get(name) }), `${point}/${scope.path}`);
+  const chosen = names.find((name) => choices.get(name) === scope.selection) ?? "";
+  const element = formatSwitch(Object.fromEntries(names.map((name) => [name, true])), chosen, select);
+  element.ariaLabel = "Keys to revert";
+  return element;
+}
+
+/** @type {(plan: Plan, signal: AbortSignal) => Promise<string>} */
+async function whyNothing({ scope, fromRevision }, signal) {
+  if (scope.selection === "next") return "Its keys are as they were before it, or have been created again since.";
+  if (!(await hasKeys(scope, signal))) {
+    return "No key matches, now or at that point. Check the keyspace, and whether the keys begin with a slash.";
+  }
+  const revision = `revision ${count(fromRevision)}`;
+  return scope.selection ? `No key of ${revision} is missing.` : `There is no difference from ${revision}.`;
+}
 
 /** @type {(text: string) => Point | null} */
 function parsePoint(text) {
@@ -94,9 +148,9 @@ export function progress(label, done, total) {
   return h("label", { class: "loading" }, `${label}… `, bar);
 }
 
-/** @type {(prefix: Bytes, plan: Plan) => HTMLElement} */
-function tooLarge(prefix, plan) {
-  const command = revertCommand(prefix, plan);
+/** @type {(plan: Plan) => HTMLElement} */
+function tooLarge(plan) {
+  const command = revertCommand(plan);
   const limit = `The console reverts up to ${plural(KEYS_MAX, "key")} and ${size(BYTES_MAX)}.`;
   return card(
     "Too large for the console",
@@ -109,12 +163,16 @@ function tooLarge(prefix, plan) {
 function whereAndWhen(plan) {
   const { timeMs } = plan;
   const when = timeMs ? `${dateTime(timeMs)}, ${duration((Date.now() - timeMs) / 1000)} ago` : "an unknown time";
-  return `Keyspace ${keyspace || "default"} of cluster ${clusterName(plan)} goes back to ${when}.`;
+  const place = `${keyspace || "default"} of cluster ${clusterName(plan)}`;
+  if (!plan.scope.selection) return `Keyspace ${place} goes back to ${when}.`;
+  const next = `The keys that revision ${count(Number(plan.fromRevision) + 1)} changed`;
+  const keys = plan.scope.selection === "next" ? next : "The missing keys";
+  return `${keys} in keyspace ${place} go back to ${when}. Other keys stay as they are.`;
 }
 
-/** @type {(content: HTMLElement, scope: Scope, plan: Plan, leftOut?: KeyChange[]) => void} */
-function showPlan(content, scope, plan, leftOut = []) {
-  const { changes, leaseEnded, leased, fromRevision, isFromArchive } = plan;
+/** @type {(content: HTMLElement, plan: Plan, leftOut?: KeyChange[]) => void} */
+function showPlan(content, plan, leftOut = []) {
+  const { scope, changes, leaseEnded, leased, fromRevision, isFromArchive } = plan;
   const created = changes.filter(({ after }) => !after).length;
   const deleted = changes.filter(({ before }) => !before).length;
   const changed = changes.length - created - deleted;
@@ -127,16 +185,18 @@ function showPlan(content, scope, plan, leftOut = []) {
       : "This revert is atomic: if one of its keys changes after this preview, it writes nothing.";
   const revert = action(problems, async () => {
     const details = `${whereAndWhen(plan)} This creates ${count(created)}, changes ${count(changed)} and deletes ${count(deleted)}. `;
-    const warning = changes.some(breaksJson) && h("strong", {}, " It replaces valid JSON with a value that is not.");
+    const damage = await describeDamage(changes);
+    const warning = damage && h("strong", {}, ` ${damage}`);
     const undo = ` Reverting to revision ${count(plan.revision)} undoes it, and every other write since this preview.`;
     if (!(await confirm(`${label}?`, "Revert", details, atomicity, undo, warning))) return;
     await checkRevert(changes).catch((cause) => {
       throw new Error(`${describe(cause)} Nothing was written.`, { cause });
     });
-    if (content.isConnected) await write(content, scope, plan);
+    if (!content.isConnected) throw new Error("Nothing was written, because you left the preview.");
+    await write(content, problems, plan);
   });
   const show = (/** @type {Partial<Plan>} */ edit, out = leftOut) =>
-    showPlan(content, scope, { ...plan, ...edit }, out);
+    showPlan(content, { ...plan, ...edit }, out);
   const valueOnly = () => show({ changes: leaseEnded.map(keepLease), leaseEnded: [] });
   const includeLeased = () => show({ changes: [...changes, ...leased], leased: [] });
   const leaveOut = (/** @type {KeyChange} */ change) =>
@@ -185,6 +245,15 @@ const keepLease = ({ before, after }) => ({ before: before && { ...before, lease
 const breaksJson = ({ before, after }) =>
   before !== undefined && isJsonDocument(fromWire(after?.value)) && jsonError(fromWire(before.value)) !== null;
 
+/** @type {(changes: KeyChange[]) => Promise<string | undefined>} Decoding takes a request, so it covers one page. */
+async function describeDamage(changes) {
+  if (changes.some(breaksJson)) return "It replaces valid JSON with a value that is not.";
+  for (const change of changes.filter(({ before, after }) => before && after).slice(0, PAGE)) {
+    const damage = await findDamage(fromWire(change.after?.value), fromWire(change.before?.value));
+    if (damage) return `It writes ${damage.title} to ${preview(keyOf(change))}.`;
+  }
+}
+
 /** @type {(change: KeyChange, leaveOut: (() => void) | false) => HTMLElement} The only change is open, and stays. */
 function changeItem(change, leaveOut) {
   const { before, after } = change;
@@ -218,32 +287,31 @@ function keyList(title, changes, item = (/** @type {KeyChange} */ change) => lin
 /** @type {(changes: KeyChange[]) => HTMLElement | null} */
 const skipped = (changes) => keyList(`Skipped: ${plural(changes.length, "key")} whose lease has ended`, changes);
 
-/** @type {(content: HTMLElement, scope: Scope, plan: Plan) => Promise<void>} */
-async function write(content, scope, plan) {
-  const report = (/** @type {number} */ done) => fill(content, progress("Reverting", done, plan.changes.length));
-  const askBeforeClosing = (/** @type {Event} */ event) => event.preventDefault();
+/** @type {(content: HTMLElement, output: HTMLElement, plan: Plan) => Promise<void>} `output` replaces the preview. */
+async function write(content, output, plan) {
+  const report = (/** @type {number} */ done) => fill(output, progress("Reverting", done, plan.changes.length));
   content.dataset.written = "";
+  output.className = "page";
+  fill(content, output);
   report(0);
-  addEventListener("beforeunload", askBeforeClosing);
   const outcome = await applyRevert(plan, report);
-  removeEventListener("beforeunload", askBeforeClosing);
   const { conflicts, leaseEnded } = outcome;
   const leftAlone = keyList(`Left alone: ${plural(conflicts.length, "key")} that changed after the preview`, conflicts);
-  fill(content, h("div", { role: "status" }, result(scope, plan, outcome)), leftAlone, skipped(leaseEnded));
-  // The revert continues if the user opens another view.
-  if (!content.isConnected) document.querySelector("#notices")?.append(content);
+  fill(output, h("div", { role: "status" }, result(plan, outcome)), leftAlone, skipped(leaseEnded));
 }
 
-/** @type {(scope: Scope, plan: Plan, outcome: Outcome) => HTMLElement} */
-function result(scope, plan, { written, undoRevision, error }) {
-  const undo = revertLink(scope, undoRevision ?? plan.revision, "Undo");
+/** @type {(plan: Plan, outcome: Outcome) => HTMLElement} */
+function result(plan, { written, transactions, undoRevision = plan.revision, error }) {
+  const { scope } = plan;
+  const isOneRevision = transactions === 1 && !error;
+  const undo = revertLink({ ...scope, selection: isOneRevision ? "next" : undefined }, undoRevision, "Undo");
   const again = () => go(viewOf(scope), `${plan.fromRevision}/${scope.path}`);
   if (error) {
     const text = `${describe(error)} The revert stopped with ${count(written)} of ${plural(plan.changes.length, "key")} confirmed.`;
     const buttons = h("div", { class: "actions" }, h("button", { click: again }, "Preview the rest"), undo);
     return notice("bad", h("span", {}, text), buttons);
   }
-  if (written === 0) {
+  if (transactions === 0 && written < plan.changes.length) {
     const text = "Nothing was written, because keys changed after the preview.";
     return notice("bad", h("span", {}, text), h("button", { click: again }, "Preview again"));
   }

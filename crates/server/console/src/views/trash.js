@@ -3,7 +3,7 @@
 import { call } from "../api.js";
 import { action, confirm, describe, empty, field, fill, h, heading, loading, notice, table } from "../dom.js";
 import { count, dateTime, duration, plural, size } from "../format.js";
-import { go, link } from "../navigation.js";
+import { finish, link } from "../navigation.js";
 import { NAME_PATTERN } from "../selector.js";
 import { inDefaultKeyspace } from "./keyspaces.js";
 
@@ -38,13 +38,13 @@ function deletedKeyspace({ id, name, deleted_millis, expires_millis, copies = []
     const request = { id, name, new_name: newName.value, allow_data_loss: Boolean(obstacle) };
     // The time that it takes grows with the keyspace.
     const { source } = await call("quorate/keyspace/undelete", request, { timeoutMs: 0 });
-    go("keyspace", request.new_name, source.obstacle ? "Undeleted. Its last writes may be missing." : "Undeleted.");
+    finish(problems, "keyspace", request.new_name, source.obstacle ? "Undeleted. Its last writes may be missing." : "Undeleted.");
   });
   const purge = action(problems, async () => {
     const details = `This erases the keyspace that was deleted at ${deletedAt}. It cannot be undeleted afterwards.`;
     if (!(await confirm(`Purge ${name}?`, "Purge", details))) return;
     await call("quorate/trash/purge", { ids: [id] });
-    go("trash", "", `Purged ${name}.`);
+    finish(problems, "trash", "", `Purged ${name}.`);
   });
   const [best, members] = [copies.at(0), copies.map(({ member_name }) => member_name).join(", ")];
   const content = best && ` It has ${plural(best.keys, "key")} and takes ${size(best.disk_bytes)} on ${members}.`;

@@ -9,6 +9,7 @@ use quorate_core::auth::PasswordHash;
 use quorate_core::{AuthCommand, Rejection};
 use quorate_node::{Error, Header};
 use quorate_proto::etcdserverpb as pb;
+use quorate_proto::quorate_v1::{SignOutRequest, SignOutResponse};
 use tonic::Status;
 
 /// Maximum login attempts. A login is retried if the password changes during verification.
@@ -168,6 +169,17 @@ pub async fn role_revoke_permission(
     let range = quorate_core::KeyRange::from_wire(request.key, request.range_end);
     let command = AuthCommand::RoleRevokePermission { role: request.role, range };
     Ok(pb::AuthRoleRevokePermissionResponse { header: change(ctx, command).await? })
+}
+
+pub async fn sign_out(ctx: &RequestContext, _: SignOutRequest) -> Rpc<SignOutResponse> {
+    if !ctx.system.auth().enabled() {
+        return Err(rejected(Rejection::AuthNotEnabled));
+    }
+    let mut response = SignOutResponse::default();
+    if let Some(token) = ctx.simple_token() {
+        response.is_revoked = ctx.system.token_revoke(token).await.map_err(status)?;
+    }
+    Ok(response)
 }
 
 /// Verifies the password, even for an unknown user, and issues a token.

@@ -40,7 +40,7 @@ pub async fn keyspace_update(
     } else {
         ctx.manager_of(&request.name, Change::Manage).await?
     };
-    let updated = manager.update_keyspace(&request.name, ctx.validated(settings)?).await;
+    let updated = manager.update_keyspace_with_id(&request.name, request.cluster_id, ctx.validated(settings)?).await;
     let mut response = pb::KeyspaceUpdateResponse::default();
     response.keyspace = Some(updated.map_err(keyspace_status)?);
     Ok(response)

@@ -121,6 +121,7 @@ fn start(call: Unary<'_>) -> Rpc<Pending<'_>> {
         Method::AuthDisable => call.run_etcd(auth::auth_disable),
         Method::AuthStatus => call.run_etcd(auth::auth_status),
         Method::Authenticate => call.run_etcd(auth::authenticate),
+        Method::SignOut => call.run(auth::sign_out),
         Method::UserAdd => call.run_etcd(auth::user_add),
         Method::UserDelete => call.run_etcd(auth::user_delete),
         Method::UserChangePassword => call.run_etcd(auth::user_change_password),

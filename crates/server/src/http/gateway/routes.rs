@@ -81,6 +81,7 @@ const ROUTES: &[(&str, &str)] = &[
     ("/quorate/changes", "/quorate.v1.ChangeLog/Changes"),
     ("/quorate/archive-read", "/quorate.v1.ChangeLog/ArchiveRead"),
     ("/quorate/top", "/quorate.v1.Activity/Top"),
+    ("/quorate/sign-out", "/quorate.v1.Session/SignOut"),
     ("/quorate/overview", "/quorate.v1.Overview/ClusterOverview"),
     ("/quorate/keyspace/create", "/quorate.v1.Keyspaces/KeyspaceCreate"),
     ("/quorate/keyspace/update", "/quorate.v1.Keyspaces/KeyspaceUpdate"),

@@ -5,6 +5,8 @@
 //!
 //! The printed link has a single-use code instead of the token, because links end up in the browser's history and on
 //! its command line, which other users can read. The `Host` and `Origin` checks are a second defence against web pages.
+//!
+//! A browser that has signed out keeps its token, so that it can sign in again, but no longer has the CLI's credentials.
 
 use crate::http::discard_body;
 use crate::http::response::Failure;
@@ -13,8 +15,9 @@ use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use http::uri::Authority;
-use http::{HeaderMap, Method, StatusCode, header};
+use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use parking_lot::Mutex;
+use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::sync::Notify;
 
@@ -24,15 +27,27 @@ pub const SESSION_PATH: &str = "/ui/session";
 /// Carries the token, or the code in a request for [`SESSION_PATH`].
 const HEADER: &str = "quorate-ui-token";
 
+/// The browsers that keep their token. The oldest one is dropped.
+const SESSIONS_MAX: usize = 64;
+
+/// Stands in for a member's token. A member rejects it, and looks at the certificate only if a call has no token.
+const NO_USER: HeaderValue = HeaderValue::from_static("signed-out");
+
 pub struct Access {
-    token: String,
+    sessions: Mutex<VecDeque<Session>>,
     code: Mutex<String>,
     code_used: Notify,
 }
 
+/// One browser.
+struct Session {
+    token: String,
+    has_signed_out: bool,
+}
+
 impl Access {
     pub fn new() -> Self {
-        Self { token: random_secret(), code: Mutex::new(random_secret()), code_used: Notify::new() }
+        Self { sessions: Mutex::default(), code: Mutex::new(random_secret()), code_used: Notify::new() }
     }
 
     pub fn code(&self) -> String {
@@ -43,16 +58,29 @@ impl Access {
         self.code_used.notified().await;
     }
 
-    /// Returns the token if the request has the current code, and replaces the code.
-    pub fn redeem(&self, headers: &HeaderMap) -> Result<&str, Failure> {
+    /// Returns a new token if the request has the current code, and replaces the code.
+    pub fn redeem(&self, headers: &HeaderMap) -> Result<String, Failure> {
         let mut code = self.code.lock();
-        require_secret(headers, &code)?;
+        if !has_secret(headers, &code) {
+            return Err(not_signed_in());
+        }
         *code = random_secret();
         self.code_used.notify_one();
-        Ok(&self.token)
+        let token = random_secret();
+        let mut sessions = self.sessions.lock();
+        sessions.push_front(Session { token: token.clone(), has_signed_out: false });
+        sessions.truncate(SESSIONS_MAX);
+        Ok(token)
     }
 
-    fn check(&self, request: &Request) -> Result<(), Failure> {
+    /// Takes the CLI's credentials away from the browser that has sent the request.
+    pub fn sign_out(&self, headers: &HeaderMap) {
+        if let Some(session) = self.sessions.lock().iter_mut().find(|session| has_secret(headers, &session.token)) {
+            session.has_signed_out = true;
+        }
+    }
+
+    fn admit(&self, request: &mut Request) -> Result<(), Failure> {
         let headers = request.headers();
         // Any port is accepted, because an SSH tunnel may change it. DNS rebinding needs another host name.
         let host = headers.get(header::HOST).and_then(|host| Authority::try_from(host.as_bytes()).ok());
@@ -64,14 +92,21 @@ impl Access {
             return Err(Failure(StatusCode::FORBIDDEN, "cross-origin request rejected".into()));
         }
         // GET reaches only the console's files, which are the same for everyone.
-        let is_public = request.method() == Method::GET || request.uri().path() == SESSION_PATH;
-        if is_public { Ok(()) } else { require_secret(headers, &self.token) }
+        if request.method() == Method::GET || request.uri().path() == SESSION_PATH {
+            return Ok(());
+        }
+        let sessions = self.sessions.lock();
+        let session = sessions.iter().find(|session| has_secret(headers, &session.token)).ok_or_else(not_signed_in)?;
+        if session.has_signed_out {
+            request.headers_mut().entry(header::AUTHORIZATION).or_insert(NO_USER);
+        }
+        Ok(())
     }
 }
 
 /// The middleware in front of every route.
-pub async fn guard(State(access): State<Arc<Access>>, request: Request, next: Next) -> Response {
-    let verdict = access.check(&request);
+pub async fn guard(State(access): State<Arc<Access>>, mut request: Request, next: Next) -> Response {
+    let verdict = access.admit(&mut request);
     match verdict {
         Ok(()) => next.run(request).await,
         Err(failure) => {
@@ -81,12 +116,14 @@ pub async fn guard(State(access): State<Arc<Access>>, request: Request, next: Ne
     }
 }
 
-fn require_secret(headers: &HeaderMap, secret: &str) -> Result<(), Failure> {
+fn has_secret(headers: &HeaderMap, secret: &str) -> bool {
     let given = headers.get(HEADER).map_or(&[][..], |value| value.as_bytes());
-    verify_slices_are_equal(given, secret.as_bytes()).map_err(|_| {
-        let text = "this browser is not signed in. Open the newest link that `quorate ui` printed: each works once";
-        Failure(StatusCode::UNAUTHORIZED, text.into())
-    })
+    verify_slices_are_equal(given, secret.as_bytes()).is_ok()
+}
+
+fn not_signed_in() -> Failure {
+    let text = "this browser is not signed in. Open the newest link that `quorate ui` printed: each works once";
+    Failure(StatusCode::UNAUTHORIZED, text.into())
 }
 
 /// 128 bits from a cryptographically secure generator.

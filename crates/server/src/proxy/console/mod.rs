@@ -85,6 +85,7 @@ impl ConsoleProxy {
     pub async fn serve(&self) -> Infallible {
         let router = Router::new()
             .route(access::SESSION_PATH, post(open_session))
+            .route("/ui/sign-out", post(sign_out))
             .route("/v3/{*method}", post(call))
             .merge(console_routes())
             .fallback(response::not_found)
@@ -139,6 +140,11 @@ async fn open_session(
     let token = shared.access.redeem(&headers)?;
     let members = &shared.members;
     Ok(response::json(&json!({ "token": token, "keyspace": members.keyspace(), "user": members.user() })))
+}
+
+async fn sign_out(State(shared): State<Arc<Shared>>, headers: HeaderMap) -> StatusCode {
+    shared.access.sign_out(&headers);
+    StatusCode::NO_CONTENT
 }
 
 async fn call(State(shared): State<Arc<Shared>>, request: axum::extract::Request) -> axum::response::Response {

@@ -75,6 +75,7 @@ pub fn is_read_only(method: Method) -> bool {
         | Method::MoveLeader
         | Method::Downgrade
         | Method::Authenticate
+        | Method::SignOut
         | Method::AuthEnable
         | Method::AuthDisable
         | Method::UserAdd
@@ -302,6 +303,7 @@ fn try_describe(method: Method, message: Bytes, line: &mut Line) -> Result<(), p
         | Method::Top
         | Method::TrashList
         | Method::RevisionAt
+        | Method::SignOut
         | Method::KeyspaceList => {}
     }
     Ok(())
