@@ -23,6 +23,7 @@ from harness.console import (
     call,
     confirm_revert,
     contents,
+    enable_auth,
     fact,
     get,
     keyspaces,
@@ -45,16 +46,7 @@ pytestmark = CHROMIUM
 def test_a_user_signs_in_and_reaches_only_their_prefix(page, member):
     put(member, "app/mode", "fast")
     put(member, "secret/code", "1234")
-    for line in [
-        "role add app",
-        "role grant-permission app readwrite app/ --prefix",
-        "user add ann:pw",
-        "user grant-role ann app",
-        "user add root:pw",
-        "user grant-role root root",
-        "auth enable",
-    ]:
-        member.cli(*line.split())
+    enable_auth(member)
 
     visit(page, member, "keys/")
     sign_in(page, "ann", "wrong")
@@ -198,7 +190,8 @@ def test_a_revert_is_previewed_writes_all_keys_or_none_and_is_undone(page, membe
         button(page, "Preview").click()
         expect(page.get_by_role("alert")).to_contain_text(error)
     visit(page, member, "history/app/leased")
-    link(page, "Revert prefix to before this").click()
+    link(page, "Undo this deletion").click()
+    button(page, "Every difference").click()
     expect(page.locator(".facts dd")).to_have_text([str(revision), "2", "2", "1", "3"])
     expect(page.locator(".card:has-text('2 keys with a lease') a")).to_have_text(["app/ending", "app/leased"])
     expect(page.get_by_text(re.compile(r"Keyspace default of cluster \w+ goes back to .* ago"))).to_be_visible()

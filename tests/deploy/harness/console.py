@@ -40,7 +40,10 @@ def checked_page(browser: Browser) -> Iterator[Page]:
         problems.append(dialog.message)
         dialog.dismiss()
 
-    context = browser.new_context(viewport={"width": 1280, "height": 800}, timezone_id="Asia/Kolkata")
+    # Each test has a certificate authority of its own.
+    context = browser.new_context(
+        viewport={"width": 1280, "height": 800}, timezone_id="Asia/Kolkata", ignore_https_errors=True
+    )
     context.set_default_timeout(TIMEOUT_MS)
     page = context.new_page()
     page.on("pageerror", lambda error: problems.append(error.stack))
@@ -98,6 +101,20 @@ def contents(cluster: Cluster) -> dict[bytes, tuple[str | None, str | None]]:
 
 def keyspaces(cluster: Cluster) -> dict[str, Any]:
     return {keyspace["name"]: keyspace for keyspace in call(cluster, "quorate/keyspace/list", {})["keyspaces"]}
+
+
+def enable_auth(cluster: Cluster) -> None:
+    """Adds `root`, and `ann` who may read and write `app/`. Both have the password `pw`."""
+    for line in [
+        "role add app",
+        "role grant-permission app readwrite app/ --prefix",
+        "user add ann:pw",
+        "user grant-role ann app",
+        "user add root:pw",
+        "user grant-role root root",
+        "auth enable",
+    ]:
+        cluster.cli(*line.split())
 
 
 def visit(page: Page, cluster: Cluster, view: str, index: int = 0) -> None:

@@ -103,7 +103,8 @@ function showAccount() {
   let button = null;
   // The names keep `patch` from reusing one button, with its listener, as the other.
   if (currentUser() !== null) button = h("button", { name: "sign-out", click: signOut }, "Sign out");
-  else if (proxySession() && !main.hidden) button = h("button", { name: "switch-user", click: switchUser }, "Switch user");
+  else if (proxySession() && !main.hidden)
+    button = h("button", { name: "switch-user", click: switchUser }, "Switch user");
   patch(find("#account"), name, button);
 }
 

@@ -19,7 +19,8 @@ export function draftForm(submit, ...children) {
 
 /** @type {(inside: Element) => void} Lets the user leave the view that has this element without a question. */
 export function release(inside) {
-  for (const element of inside.closest("main")?.querySelectorAll(UNSAVED) ?? []) element.removeAttribute("data-unsaved");
+  for (const element of inside.closest("main")?.querySelectorAll(UNSAVED) ?? [])
+    element.removeAttribute("data-unsaved");
 }
 
 /** @type {(within?: ParentNode) => boolean} */

@@ -195,8 +195,7 @@ function showPlan(content, plan, leftOut = []) {
     if (!content.isConnected) throw new Error("Nothing was written, because you left the preview.");
     await write(content, problems, plan);
   });
-  const show = (/** @type {Partial<Plan>} */ edit, out = leftOut) =>
-    showPlan(content, { ...plan, ...edit }, out);
+  const show = (/** @type {Partial<Plan>} */ edit, out = leftOut) => showPlan(content, { ...plan, ...edit }, out);
   const valueOnly = () => show({ changes: leaseEnded.map(keepLease), leaseEnded: [] });
   const includeLeased = () => show({ changes: [...changes, ...leased], leased: [] });
   const leaveOut = (/** @type {KeyChange} */ change) =>

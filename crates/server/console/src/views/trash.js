@@ -38,7 +38,12 @@ function deletedKeyspace({ id, name, deleted_millis, expires_millis, copies = []
     const request = { id, name, new_name: newName.value, allow_data_loss: Boolean(obstacle) };
     // The time that it takes grows with the keyspace.
     const { source } = await call("quorate/keyspace/undelete", request, { timeoutMs: 0 });
-    finish(problems, "keyspace", request.new_name, source.obstacle ? "Undeleted. Its last writes may be missing." : "Undeleted.");
+    finish(
+      problems,
+      "keyspace",
+      request.new_name,
+      source.obstacle ? "Undeleted. Its last writes may be missing." : "Undeleted.",
+    );
   });
   const purge = action(problems, async () => {
     const details = `This erases the keyspace that was deleted at ${deletedAt}. It cannot be undeleted afterwards.`;
