@@ -152,7 +152,7 @@ impl Context {
     }
 
     /// The same context, for commands that must work without a quorum. See [`ConnectOptions::for_outages`].
-    pub(crate) fn for_outages(&self) -> Self {
+    pub fn for_outages(&self) -> Self {
         Context { is_for_outages: true, ..self.clone() }
     }
 

@@ -47,6 +47,9 @@ interface RevisionChanges {
   deletions?: string;
   first_key: string;
   last_key: string;
+  kv?: KeyValue;
+  was_leased?: boolean;
+  create_revision?: string;
 }
 
 interface ChangesResponse {
@@ -242,7 +245,7 @@ interface Responses {
   "lease/revoke": object;
   "lease/timetolive": LeaseStatus;
   "quorate/archive-diff": DiffResponse;
-  "quorate/archive-read": { replay?: ReplayProgress; changes?: ChangesResponse };
+  "quorate/archive-read": { replay?: ReplayProgress; revision?: string; range?: RangeResponse; changes?: ChangesResponse };
   "quorate/changes": ChangesResponse;
   "quorate/diff": DiffResponse;
   "quorate/history": { events?: KeyEvent[]; time_seconds?: string[]; compact_revision?: string; next?: string };
@@ -253,7 +256,7 @@ interface Responses {
   "quorate/keyspace/update": object;
   "quorate/list": { entries?: ListEntry[]; next?: string };
   "quorate/overview": Overview;
-  "quorate/revision-at": { revision?: string; has_backup?: boolean };
+  "quorate/revision-at": { revision?: string; compact_revision?: string; has_backup?: boolean };
   "quorate/top": Top;
   "quorate/trash/list": {
     entries?: TrashEntry[];

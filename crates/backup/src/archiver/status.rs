@@ -286,7 +286,9 @@ impl StatusReader {
         if error.is_some() {
             state.status.failures += 1;
         } else if matches!(task, Task::Log) {
-            state.status.last_success = Some(SystemTime::now());
+            // An upload can succeed and still leave writes behind.
+            let caught_up_ms = state.pending_since_ms.unwrap_or_else(now_ms);
+            state.status.last_success = Some(UNIX_EPOCH + Duration::from_millis(caught_up_ms));
         }
         state.errors[task as usize] = error.map(ToString::to_string);
     }
@@ -302,6 +304,16 @@ impl StatusReader {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_upload_that_leaves_writes_behind_has_caught_up_only_until_the_first_of_them() {
+        let status = StatusReader::default();
+        status.applied(10);
+        status.0.lock().pending_since_ms = Some(1000);
+        status.archived(5, 2000);
+        status.record(Task::Log, None);
+        assert_eq!(status.get().last_success, Some(UNIX_EPOCH + Duration::from_secs(2)));
+    }
 
     #[test]
     fn corrupt_bases_are_reported_together_and_never_hide_a_failed_upload() {

@@ -9,7 +9,7 @@ use quorate_cli::error::CliError;
 use quorate_cli::output::print_line;
 use quorate_cli::signals::Signals;
 use quorate_client::{Code, Error};
-use quorate_proto::quorate_v1::MemberZoneRequest;
+use quorate_proto::quorate_v1::ClusterOverviewRequest;
 use quorate_server::proxy::ConsoleProxy;
 
 /// Arguments of `ui`.
@@ -40,13 +40,16 @@ impl UiArgs {
     }
 }
 
-/// Reports wrong endpoints, certificates and passwords in the terminal, where they can be corrected.
+/// Reports wrong endpoints, certificates and passwords in the terminal, where they can be corrected. One member
+/// is enough, even without a quorum.
 async fn check_cluster(context: &Context, endpoints: &[String]) -> Result<(), CliError> {
-    match context.client_for(endpoints).await?.diagnostics().member_zone(MemberZoneRequest::default()).await {
+    let client = context.for_outages().client_for(endpoints).await?;
+    let is_anonymous = context.credentials()?.is_none();
+    match client.overview().cluster_overview(ClusterOverviewRequest::default()).await {
         Ok(_) => Ok(()),
         Err(error) if error.is_unimplemented() => Err(failure(error)),
         // Without credentials, the page asks for them.
-        Err(Error::Rejected { code, .. }) if code != Code::NotFound => Ok(()),
+        Err(Error::Rejected { code, .. }) if is_anonymous && code != Code::NotFound => Ok(()),
         Err(error) => Err(error.into()),
     }
 }

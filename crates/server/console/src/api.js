@@ -17,13 +17,21 @@ const UNAVAILABLE = 14;
 /** The errors after which signing in again helps. None of them has changed anything. */
 const NEEDS_LOGIN = /invalid auth token|user name is empty|revision of auth store is old|^CommonName of client/;
 
+/** @type {[RegExp, string][]} Rewords the errors that were written for programs. */
+const WORDING = [
+  [/^(rpc error: .*desc = )?(etcdserver|quorate): /, ""],
+  [/^json: cannot unmarshal number (\S+) into Go value.*/s, "$1 is out of range, or not a whole number"],
+  [/^json: cannot unmarshal .*/s, "a field has a value of the wrong kind"],
+  [/^((?:https?|unixs?):\/\/\S+): (.*)/s, "cannot reach the member at $1: $2"],
+];
+
 class ApiError extends Error {
   /**
    * @param {string} message
    * @param {number} code The gRPC status code, or 0 if there is none.
    */
   constructor(message, code = 0) {
-    super(message.replace(/^(rpc error: .*desc = )?(etcdserver|quorate): /, "").trim());
+    super(WORDING.reduce((text, [pattern, wording]) => text.replace(pattern, wording), message).trim());
     this.code = code;
   }
 }

@@ -80,6 +80,7 @@ function showStatus() {
   const { overview, error } = cluster;
   let status = badge("good", "Healthy");
   if (error) status = badge("bad", "Disconnected");
+  else if (cluster.isStale) status = badge("plain", "Unknown");
   else if (!overview?.has_quorum) status = badge("bad", "No quorum");
   else if (overview.severity === "CRITICAL") status = badge("bad", "Critical");
   else if (overview.severity === "WARNING") status = badge("warning", "Warning");

@@ -46,6 +46,7 @@ function concerns({ message, severity }, name) {
  * @type {(reports: BackupReport[], name?: string) => HTMLElement}
  */
 function state(reports, name) {
+  if (cluster.isStale) return badge("plain", "Unknown");
   if (reports.some(({ error }) => error)) return badge("bad", "Failing");
   const findings = (cluster.overview?.findings ?? []).filter(({ check }) => check === "backup");
   const worst = findings.find((finding) => concerns(finding, name) === "yes");
@@ -61,6 +62,7 @@ function state(reports, name) {
 export function selectedBackup({ members }) {
   const reports = members.flatMap(({ report }) => report?.backup ?? []);
   const active = reports.find((report) => report.is_active);
+  if (cluster.isStale) return { status: badge("plain", "Unknown"), isOn: reports.length > 0, active };
   if (reports.length === 0) return { status: badge("plain", "Off"), isOn: false };
   return { status: active ? state([active]) : badge("warning", "Paused"), isOn: true, active };
 }

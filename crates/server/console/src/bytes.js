@@ -59,7 +59,12 @@ export const unescape = (text) =>
   fromText(text).replace(/\\x([0-9a-fA-F]{2})/g, (_, digits) => String.fromCharCode(parseInt(digits, 16)));
 
 /** @type {(bytes: Bytes, length?: number) => string} */
-export const preview = (bytes, length = 200) => escape(bytes.slice(0, length)) + (bytes.length > length ? "…" : "");
+export function preview(bytes, length = 200) {
+  if (bytes.length <= length) return escape(bytes);
+  // The rest of a UTF-8 character stays with its start.
+  const rest = /^[\x80-\xbf]{0,3}/.exec(bytes.slice(length, length + 3))?.[0] ?? "";
+  return escape(bytes.slice(0, length) + rest) + (bytes.length > length + rest.length ? "…" : "");
+}
 
 /** @type {(bytes: Bytes) => string} */
 export const toHex = (bytes) => Array.from(bytes, hex).join(" ");

@@ -1,5 +1,7 @@
 // Builds DOM nodes. A string is always a text node or an attribute value, never markup.
 
+import { dateTime, timeZone } from "./format.js";
+
 /** @typedef {Node | string | false | null | undefined} Child */
 /** @typedef {Record<string, string | boolean | undefined | ((event: Event) => unknown)>} Attributes */
 
@@ -59,6 +61,10 @@ export function changeBadge({ type, kv }) {
   return kv.version === "1" ? badge("good", "Created") : badge("info", "Updated");
 }
 
+/** @type {(ms: number) => HTMLElement | null} Nothing for 0, which stands for an unknown time. */
+export const timestamp = (ms) =>
+  ms > 0 ? h("time", { datetime: new Date(ms).toISOString(), title: timeZone() }, dateTime(ms)) : null;
+
 /** @type {(tone: Tone, ...children: Child[]) => HTMLElement} */
 export const notice = (tone, ...children) =>
   h("div", { class: `notice ${tone}`, role: tone === "bad" ? "alert" : undefined }, ...children);
@@ -107,17 +113,21 @@ export function table(columns) {
   const classes = Object.values(columns);
   const titles = Object.keys(columns).map((title, index) => h("th", { scope: "col", class: classes[index] }, title));
   const body = h("tbody");
+  // A style can limit the width of an element in a cell, but not that of the cell.
+  const boxed = (/** @type {Child} */ cell) => (cell && typeof cell === "string" ? h("span", {}, cell) : cell);
   return {
     element: h("div", { class: "scroll" }, h("table", {}, h("thead", {}, h("tr", {}, ...titles)), body)),
     body,
-    row: (...cells) => h("tr", {}, ...cells.map((cell, index) => h("td", { class: classes[index] }, cell))),
+    row: (...cells) => h("tr", {}, ...cells.map((cell, index) => h("td", { class: classes[index] }, boxed(cell)))),
   };
 }
 
 /** @type {(error: unknown) => string} */
 export function describe(error) {
   const message = error instanceof Error ? error.message : String(error);
-  return message.charAt(0).toUpperCase() + message.slice(1) + (message.endsWith(".") ? "" : ".");
+  // Only a word gets a capital, unlike an address or a key.
+  const text = message.replace(/^[a-z](?=[a-z]*([ ,]|: |\.?$))/, (letter) => letter.toUpperCase());
+  return text + (message.endsWith(".") ? "" : ".");
 }
 
 /**

@@ -15,6 +15,13 @@ export function size(bytes) {
   return `${rounded(Number(bytes ?? 0) / 1000 ** power)} ${["B", "kB", "MB", "GB", "TB"][power]}`;
 }
 
+/** @type {(bytes: string | number | undefined) => string} A size that a user has set, in the unit that they chose. */
+export function configuredSize(bytes) {
+  const [mib, mb] = [Number(bytes ?? 0) / 2 ** 20, Number(bytes ?? 0) / 1e6];
+  if (!Number.isInteger(mib) && Number.isInteger(mb * 1000)) return size(bytes);
+  return mib % 1024 === 0 ? `${count(mib / 1024)} GiB` : `${mib.toLocaleString("en")} MiB`;
+}
+
 /** @type {(seconds: number) => string} */
 export function duration(seconds) {
   const whole = Math.max(0, Math.round(seconds));
@@ -36,6 +43,15 @@ export const clock = (ms) => new Date(ms).toLocaleTimeString("en-GB");
 export function dateTime(ms) {
   const shifted = new Date(ms - new Date(ms).getTimezoneOffset() * 60_000);
   return shifted.toISOString().slice(0, 19).replace("T", " ");
+}
+
+/** @type {(text: string) => number} Reverses `dateTime`. The seconds are optional. */
+export function parseTime(text) {
+  const time = text.trim();
+  const ms = Date.parse(time.replace(" ", "T"));
+  // `Date` accepts February 30, and the hour that daylight saving time skips.
+  if (ms > 0 && [time, `${time}:00`].includes(dateTime(ms))) return ms;
+  throw new Error(`Enter a valid time, such as ${dateTime(Date.now())}.`);
 }
 
 /** @type {() => string} */

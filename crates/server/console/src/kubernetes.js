@@ -1,17 +1,12 @@
 // Decodes the values of a Kubernetes API server. The program that serves the page does the work, with the decoder of
 // `quorate get --decode`.
 
-import { proxyHeaders } from "./session.js";
-
-const TIMEOUT_MS = 30_000;
+import { compute } from "./compute.js";
 
 /** The decoder's limit. */
 const VALUE_BYTES_MAX = 4 * 2 ** 20;
 
 /** @typedef {{summary?: string, yaml?: string, error?: string}} Decoded Empty for any other kind of value. */
-
-/** @type {Promise<unknown>} Requests run one at a time, so that they leave the browser's connections to other calls. */
-let queue = Promise.resolve();
 
 /** @type {(value: Bytes) => boolean} Whether the value is protobuf, CBOR or encrypted, and so unreadable as it is. */
 export const isEncoded = (value) => ["k8s\0", "k8s:enc:", "\xd9\xd9\xf7"].some((magic) => value.startsWith(magic));
@@ -28,17 +23,8 @@ export const mayBeObject = (value) => isEncoded(value) || (value.startsWith("{")
 export async function decode(value, isWanted = () => true) {
   if (!mayBeObject(value)) return {};
   if (value.length > VALUE_BYTES_MAX) return isEncoded(value) ? { error: "it is larger than 4 MiB" } : {};
-  const result = queue.then(() => (isWanted() ? request(value) : {})).catch((error) => ({ error: error.message }));
-  queue = result;
-  return result;
-}
-
-/** @type {(value: Bytes) => Promise<Decoded>} */
-async function request(value) {
-  const body = Uint8Array.from(value, (byte) => byte.charCodeAt(0));
-  const signal = AbortSignal.timeout(TIMEOUT_MS);
-  const response = await fetch("decode", { method: "POST", headers: proxyHeaders(), body, signal });
-  return response.ok ? response.json() : { error: (await response.text()).trim() };
+  const result = await compute("decode", value, isWanted).catch((error) => ({ error: error.message }));
+  return result ?? {};
 }
 
 /** The top-level `metadata` up to its `managedFields`, and the items of that list, as the decoder indents them. */

@@ -6,6 +6,8 @@ import { hexId } from "./format.js";
 
 const POLL_MS = 1000;
 const TIMEOUT_MS = 4000;
+/** A poll can take longer than its timeout, because it waits for a sign-in. */
+const OVERDUE_MS = 3000;
 const EVENTS_MAX = 8;
 
 /** How far back the charts go. */
@@ -21,13 +23,15 @@ export const cluster = {
   time: 0,
   /** Why the latest poll failed, if it did. */
   error: "",
+  /** Whether the latest poll has failed or is overdue. No view may then present `overview` as the current state. */
+  isStale: false,
   /** @type {Sample[]} */
   samples: [],
   /** @type {{time: number, tone: import("./dom.js").Tone, text: string}[]} Newest first. */
   events: [],
   /** @type {Map<string, string>} Each member's last known zone. */
   zones: new Map(),
-  /** Dispatches `update` after each poll. */
+  /** Dispatches `update` after each poll, and when one is overdue. */
   updates: new EventTarget(),
 };
 
@@ -106,14 +110,21 @@ async function poll() {
   for (const { health, report } of overview.members) {
     if (report) cluster.zones.set(health.id, report.zone ?? "");
   }
-  Object.assign(cluster, { overview, time, error: "" });
+  return { overview, time, error: "", isStale: false };
+}
+
+/** @type {(change: Partial<typeof cluster>) => void} */
+function publish(change) {
+  Object.assign(cluster, change);
+  cluster.updates.dispatchEvent(new Event("update"));
 }
 
 export async function monitor() {
   for (;;) {
     if (!document.hidden || !cluster.overview) {
-      await poll().catch((error) => (cluster.error = describe(error)));
-      cluster.updates.dispatchEvent(new Event("update"));
+      const overdue = setTimeout(() => publish({ isStale: true }), OVERDUE_MS);
+      publish(await poll().catch((error) => ({ error: describe(error), isStale: true })));
+      clearTimeout(overdue);
     }
     await sleep(POLL_MS);
   }

@@ -1,6 +1,6 @@
 //! Serves the web console's files. The console is a client of the JSON gateway, so nothing here reads any data.
 
-use super::console_decode::decode;
+use super::console_compute::{decode, diff};
 use super::middleware::{discard_body, get_or_head, with_gzip};
 use super::response::not_found;
 use axum::Router;
@@ -26,8 +26,11 @@ const FILES: &[(&str, &str)] = files![
     "api.js",
     "app.js",
     "backup.js",
+    "bursts.js",
     "bytes.js",
+    "changelog.js",
     "chart.js",
+    "compute.js",
     "diff.js",
     "dom.js",
     "format.js",
@@ -70,6 +73,7 @@ pub fn routes<S: Clone + Send + Sync + 'static>() -> Router<S> {
         .route("/ui/{*name}", with_gzip(get_or_head(file)))
         .route_layer(map_request(discard_body))
         .route("/ui/decode", post(decode))
+        .route("/ui/diff", post(diff))
 }
 
 async fn file(uri: Uri) -> Response {

@@ -3,7 +3,7 @@
 //! Paths, status codes and bodies are etcd's. New endpoints go in [`routes`].
 
 mod console;
-mod console_decode;
+mod console_compute;
 pub mod debug;
 mod dispatch;
 mod gateway;

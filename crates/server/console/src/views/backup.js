@@ -3,11 +3,11 @@
 import { isDenied, keyspace as selected } from "../api.js";
 import { ago, keyspaceBackup, selectedBackup } from "../backup.js";
 import { fromText, shellQuote } from "../bytes.js";
-import { badge, card, describe, empty, facts, fill, h, heading, loading, notice, patch, table } from "../dom.js";
+import { badge, card, describe, empty, facts, fill, h, heading, patch, table } from "../dom.js";
 import { count, dateTime, size, timeZone } from "../format.js";
 import { cluster, nameOf } from "../monitor.js";
 import { link } from "../navigation.js";
-import { findingItem } from "./cluster.js";
+import { connection, findingItem } from "./cluster.js";
 import { followKeyspaces, loadKeyspaces } from "./keyspaces.js";
 
 /** @type {View} */
@@ -15,7 +15,7 @@ export async function backupView(main, _, signal) {
   const [own, all, help] = [h("div", { class: "page" }), h("div", { class: "page" }), h("div", { class: "page" })];
   fill(main, heading("Backup"), own, all, help);
   const render = () => {
-    patch(own, h("div", {}, cluster.error !== "" && notice("bad", cluster.error)), ...sections());
+    patch(own, h("div", {}, connection()), ...sections());
     patch(help, commands(archiveUrl()));
   };
   cluster.updates.addEventListener("update", render, { signal });
@@ -30,8 +30,8 @@ export async function backupView(main, _, signal) {
 }
 
 function sections() {
-  const { overview, error } = cluster;
-  if (!overview) return error ? [] : [loading()];
+  const { overview } = cluster;
+  if (!overview) return [];
   const { status, isOn, active } = selectedBackup(overview);
   const findings = (overview.findings ?? []).filter(({ check }) => check === "backup").map(findingItem);
   const problems = findings.length > 0 && card("Health check", h("ul", { class: "items" }, ...findings));
@@ -64,8 +64,7 @@ function archiveUrl() {
 function archive(active) {
   const url = archiveUrl();
   const start = Number(active?.restorable_since ?? 0);
-  // Uploads can succeed and still be behind. Subtracting the lag errs on the safe side.
-  const end = Math.max(start, Number(active?.last_success ?? 0) - Number(active?.lag_millis ?? 0) / 1000);
+  const end = Number(active?.last_success ?? 0);
   const remark = active?.is_error_in_history ? "Some of its objects are damaged." : "Earlier points may exist too.";
   const period = [
     `${dateTime(start * 1000)} to ${dateTime(end * 1000)}`,
@@ -73,7 +72,7 @@ function archive(active) {
   ];
   const element = facts({
     Location: url ? h("code", {}, url) : h("span", { class: "muted" }, "Shown to the default keyspace's root"),
-    Restorable: start > 0 ? h("span", {}, ...period) : "Not known",
+    Restorable: start > 0 && start <= end ? h("span", {}, ...period) : "Not known",
   });
   element.classList.add("long");
   return element;
@@ -92,7 +91,8 @@ function members(overview) {
   for (const member of overview.members) {
     const backup = member.report?.backup;
     let role = backup?.is_active ? badge("info", "Uploading") : badge("plain", "Standby");
-    if (!member.is_up) role = badge("bad", "Down");
+    if (cluster.isStale) role = badge("plain", "Unknown");
+    else if (!member.is_up) role = badge("bad", "Down");
     // A named keyspace's backup exists only on its leader.
     else if (!backup && !selected) role = badge("warning", "No backup URL");
     const figures = [size(backup?.uploaded_bytes), count(backup?.failures), count(backup?.gaps)];

@@ -1,4 +1,4 @@
-// The changes under a prefix: a live feed, above the list of the earlier ones.
+// The changes under a prefix: a live feed with one row for each revision, above the list of the earlier ones.
 
 import { isDenied, watch } from "../api.js";
 import { fromWire, prefixRange, preview } from "../bytes.js";
@@ -6,8 +6,7 @@ import { badge, changeBadge, describe, fill, h, heading, notice, patch, sleep, t
 import { clock, count, plural } from "../format.js";
 import { decode, isEncoded } from "../kubernetes.js";
 import { breadcrumbs, jumpForm, link, permissions } from "../navigation.js";
-import { revisionBefore } from "../revert.js";
-import { pastChanges } from "./past.js";
+import { changeBadges, changedKeys, pastChanges, undoChange } from "./past.js";
 import { revertLink } from "./revert.js";
 
 const ROWS_MAX = 200;
@@ -15,6 +14,8 @@ const DRAW_MS = 250;
 const RETRY_MS = 1000;
 const PREVIEW_LENGTH = 80;
 const SUMMARY_LENGTH = 200;
+
+/** @typedef {RevisionChanges & {event: KeyEvent, receivedMs: number}} Row `event` is the revision's first. */
 
 /** @type {View} */
 export async function changesView(main, prefix, signal) {
@@ -47,13 +48,18 @@ export async function changesView(main, prefix, signal) {
     earlier,
   );
 
-  /** @type {KeyEvent[]} The newest events that are not drawn yet. */
+  /** @type {Row[]} The newest revisions that are not drawn yet, oldest first. */
   let waiting = [];
+  /** @type {Row[]} Those of a response whose last fragment has yet to arrive. */
+  let partial = [];
   const timer = setInterval(() => {
-    const dropped = feed.total > ROWS_MAX ? `, the last ${ROWS_MAX} shown` : "";
-    patch(status, h("span", { class: "muted" }, plural(feed.total, "change") + dropped), feed.state.cloneNode(true));
-    if (feed.isPaused || waiting.length === 0) return;
-    list.body.prepend(...waiting.reverse().map((event) => list.row(...cells(event))));
+    // New rows move all others, so a click would hit another revision than the user has aimed at.
+    const isHeld = feed.isPaused || main.querySelector("tbody:hover, .revisions:hover, .notice:hover") !== null;
+    let detail = feed.total > ROWS_MAX ? `, the last ${ROWS_MAX} shown` : "";
+    if (isHeld && waiting.length > 0) detail = feed.isPaused ? ", paused" : ", paused while you point at the list";
+    patch(status, h("span", { class: "muted" }, plural(feed.total, "change") + detail), feed.state.cloneNode(true));
+    if (isHeld || waiting.length === 0) return;
+    list.body.prepend(...waiting.reverse().map((row) => list.row(...cells(row))));
     waiting = [];
     while (list.body.childElementCount > ROWS_MAX) list.body.lastChild?.remove();
     if (!list.element.isConnected) fill(content, list.element);
@@ -72,8 +78,12 @@ export async function changesView(main, prefix, signal) {
     feed.state = badge("good", "Live");
     const seen = created && request.start_revision === "0" ? header.revision : events.at(-1)?.kv.mod_revision;
     if (seen && !fragment) request.start_revision = String(BigInt(seen) + 1n);
-    feed.total += events.length;
-    waiting = [...waiting, ...events.slice(-ROWS_MAX)].slice(-ROWS_MAX);
+    // A new watch repeats the fragments of a response that was cut off.
+    if (created) partial = [];
+    events.forEach((event) => addEvent(partial, event));
+    if (fragment) return;
+    feed.total += partial.length;
+    [waiting, partial] = [[...waiting, ...partial].slice(-ROWS_MAX), []];
   };
   try {
     const { element, revision } = await pastChanges(prefix, signal);
@@ -94,16 +104,29 @@ export async function changesView(main, prefix, signal) {
   }
 }
 
-/** @type {(event: KeyEvent) => import("../dom.js").Child[]} */
-function cells(event) {
-  const { kv } = event;
+/** @type {(rows: Row[], event: KeyEvent) => void} */
+function addEvent(rows, event) {
+  const { key, mod_revision: revision } = event.kv;
+  if (rows.at(-1)?.revision !== revision) {
+    rows.push({ revision, first_key: key, last_key: key, event, receivedMs: Date.now() });
+  }
+  const row = rows[rows.length - 1];
+  const kind = event.type ? "deletions" : "puts";
+  row[kind] = String(Number(row[kind] ?? 0) + 1);
+  if (fromWire(key) < fromWire(row.first_key)) row.first_key = key;
+  if (fromWire(key) > fromWire(row.last_key)) row.last_key = key;
+}
+
+/** @type {(row: Row) => import("../dom.js").Child[]} */
+function cells(row) {
+  const isOneKey = row.first_key === row.last_key;
   return [
-    clock(Date.now()),
-    count(kv.mod_revision),
-    changeBadge(event),
-    link("history", fromWire(kv.key)),
-    valueCell(fromWire(kv.value)),
-    revertLink({ path: fromWire(kv.key), isPrefix: false }, revisionBefore(kv.mod_revision), "Revert to before this"),
+    clock(row.receivedMs),
+    count(row.revision),
+    isOneKey ? changeBadge(row.event) : h("span", {}, ...changeBadges(row)),
+    changedKeys(row),
+    isOneKey && valueCell(fromWire(row.event.kv.value)),
+    undoChange(row),
   ];
 }
 

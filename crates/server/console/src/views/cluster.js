@@ -16,10 +16,13 @@ export async function clusterView(main, _, signal) {
   render();
 }
 
-/** Reports that the member behind this page is unreachable. */
-function connection() {
-  const { overview, error, time } = cluster;
-  if (!error) return overview ? null : loading();
+/** Reports that the overview is missing or out of date. */
+export function connection() {
+  const { overview, error, isStale, time } = cluster;
+  if (!overview && !error) return loading();
+  if (!isStale) return null;
+  const age = overview ? ` The figures are from ${clock(time)}.` : "";
+  if (!error) return notice("warning", `Waiting for the member.${age}`);
   // `quorate ui` has already tried the other members.
   const members = proxySession() ? [] : (overview?.members ?? []);
   const others = members.filter(({ health }) => health.id !== overview?.member_id);
@@ -27,9 +30,11 @@ function connection() {
     const url = member.client_urls?.find((url) => /^https?:\/\//.test(url));
     return url ? [" ", h("a", { href: `${url}/ui/${location.search}` }, nameOf(member))] : [];
   });
-  const age = overview ? ` Showing the state at ${clock(time)}.` : "";
   return notice("bad", h("span", {}, `${error} Retrying.${age}`, links.length > 0 && " Other members:", ...links));
 }
+
+/** @type {(state: HTMLElement | string) => HTMLElement | string} */
+const ifCurrent = (state) => (cluster.isStale ? badge("plain", "Unknown") : state);
 
 function sections() {
   const { overview, samples } = cluster;
@@ -39,17 +44,17 @@ function sections() {
   const own = overview.members.find(({ health }) => health.id === overview.member_id);
   return [
     facts({
-      Leader: leader ? h("bdi", {}, nameOf(leader)) : badge("bad", "None"),
-      "Voters up": `${voters.filter((member) => member.is_up).length} of ${voters.length}`,
+      Leader: ifCurrent(leader ? h("bdi", {}, nameOf(leader)) : badge("bad", "None")),
+      "Voters up": ifCurrent(`${voters.filter((member) => member.is_up).length} of ${voters.length}`),
       Revision: count((leader ?? own)?.health.revision),
-      Alarms: alarms(overview),
+      Alarms: ifCurrent(alarms(overview)),
       Backup: backup(overview),
     }),
     members(overview),
     h(
       "div",
       { class: "columns" },
-      card("Health check", findings(overview)),
+      card("Health check", h("div", {}, ifCurrent(findings(overview)))),
       card("Events since this page opened", events()),
       card("Requests per second", chart(samples, "perSecond", "/s")),
       card("Latency, 99th percentile (ms)", chart(samples, "p99Ms", " ms")),
@@ -84,7 +89,7 @@ function members(overview) {
     list.body.append(
       list.row(
         h("span", {}, name, isOwn && h("small", { class: "optional" }, " serves this page")),
-        role,
+        ifCurrent(role),
         cluster.zones.get(health.id) || "–",
         ...figures.map((figure) => (is_up ? figure : "–")),
         member.client_urls?.join(", "),

@@ -56,7 +56,8 @@ function ranking(title, sources, rate) {
   const list = table({ [title]: "wide", ...(!isTotal && { Keyspace: "optional" }), ...rates });
   const largest = [...sources].sort((a, b) => Number(b[rate] ?? 0) - Number(a[rate] ?? 0)).slice(0, ROWS);
   for (const source of largest) {
-    const name = h("span", { class: "code" }, isTotal ? source.keyspace : preview(fromWire(source.name)) || "–");
+    const label = isTotal ? source.keyspace : preview(fromWire(source.name));
+    const name = label ? h("span", { class: "code" }, label) : h("span", { class: "muted" }, "Other keys");
     list.body.append(
       list.row(
         name,

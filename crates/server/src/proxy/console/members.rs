@@ -2,17 +2,21 @@
 //!
 //! A user who has signed in on the page comes first, then the CLI's user in the CLI's keyspace, and then the name in
 //! the client certificate. A call moves to another endpoint only if the first certainly did not process it.
+//!
+//! Like `quorate status`, the calls that diagnose an outage work without a quorum, and on a member that is not ready.
 
 use crate::grpc::relay::response_data;
 use crate::grpc::{Encoding, KEYSPACE_HEADER, MessageReader, Source};
 use crate::http::JsonMethod;
 use crate::request::headers::{REQUIRES_LEADER_HEADER, TOKEN_HEADER};
 use crate::request::limits::Limiter;
+use crate::request::method::Method;
+use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::{self, BoxStream};
-use http::{HeaderMap, HeaderValue, Request, Uri, header};
+use http::{HeaderMap, HeaderName, HeaderValue, Request, Uri, header};
 use http_body_util::Full;
 use parking_lot::Mutex;
 use quorate_client::{Client, ConnectOptions, Error, Lane};
@@ -29,6 +33,9 @@ const KEYSPACES_MAX: usize = 8;
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How long a call that can do without a login waits for one.
+const LOGIN_PATIENCE: Duration = Duration::from_secs(1);
+
 /// The memory for responses that are being received, and so the size limit of one.
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
 
@@ -42,11 +49,42 @@ pub struct Members {
     connect: ConnectOptions,
     /// The keyspace that the CLI has selected. Empty for the default one.
     keyspace: String,
-    /// The CLI's user in that keyspace, and a client that keeps that user logged in.
-    user: Option<(String, Client)>,
+    user: Option<User>,
     /// The most recently used comes first.
     upstreams: Mutex<VecDeque<Arc<Upstream>>>,
     inflight: Arc<Limiter>,
+}
+
+/// The CLI's user, in the CLI's keyspace.
+struct User {
+    name: String,
+    /// Keeps the user logged in.
+    login: Client,
+    /// The name and the password in HTTP's Basic scheme, which only the default keyspace accepts.
+    password: Option<HeaderValue>,
+}
+
+impl User {
+    async fn send(&self, call: &Call<'_>) -> Result<Responses, Status> {
+        // A watch reports an expired token in a message instead of failing, so it always gets a new one.
+        if call.method.is_streaming() {
+            self.login.discard_token();
+        }
+        let with_token = |token: Option<HeaderValue>| call.send(token.map(|token| (TOKEN_HEADER, token)));
+        let diagnoses = Method::from_path(call.method.grpc_path())
+            .is_some_and(|method| method.is_for_outages() && !method.can_write());
+        let Some(password) = self.password.clone().filter(|_| diagnoses) else {
+            return self.login.with_token(with_token).await;
+        };
+        // A login needs a quorum. The password does not, but is expensive to check.
+        let impatient = self.login.with_timeout(LOGIN_PATIENCE);
+        match impatient.with_token(with_token).await {
+            Err(failure) if matches!(failure.code(), Code::Unavailable | Code::DeadlineExceeded) => {
+                call.send(Some((header::AUTHORIZATION, password))).await
+            }
+            result => result,
+        }
+    }
 }
 
 /// The connections for one keyspace. Its client checks that each server honours the selection.
@@ -63,10 +101,13 @@ impl Members {
         keyspace: String,
         user: Option<(String, String)>,
     ) -> Result<Self, Status> {
+        let connect = connect.for_outages(true);
         let user = match user {
             Some((name, password)) => {
-                let options = connect.clone().keyspace(&keyspace).user(&name, password);
-                Some((name, Client::connect(&endpoints, options).await.map_err(status)?))
+                let options = connect.clone().keyspace(&keyspace).user(&name, &password);
+                let login = Client::connect(&endpoints, options).await.map_err(status)?;
+                let password = basic(&name, &password).filter(|_| keyspace.is_empty());
+                Some(User { name, login, password })
             }
             None => None,
         };
@@ -87,7 +128,7 @@ impl Members {
     }
 
     pub fn user(&self) -> Option<&str> {
-        self.user.as_ref().map(|(name, _)| name.as_str())
+        self.user.as_ref().map(|user| user.name.as_str())
     }
 
     /// Makes calls avoid members that hang or have no leader.
@@ -114,14 +155,10 @@ impl Members {
         let page_token = headers.get(header::AUTHORIZATION).cloned();
         let is_by_cli_user =
             page_token.is_none() && upstream.keyspace == self.keyspace && method.grpc_path() != AUTHENTICATE;
-        let Some((_, login)) = self.user.as_ref().filter(|_| is_by_cli_user) else {
-            return call.send(page_token).await;
-        };
-        // A watch reports an expired token in a message instead of failing, so it always gets a new one.
-        if method.is_streaming() {
-            login.discard_token();
+        match self.user.as_ref().filter(|_| is_by_cli_user) {
+            Some(user) => user.send(&call).await,
+            None => call.send(page_token.map(|token| (TOKEN_HEADER, token))).await,
         }
-        login.with_token(|token| call.send(token)).await
     }
 
     async fn upstream(&self, keyspace: &str) -> Result<Arc<Upstream>, Status> {
@@ -155,9 +192,9 @@ struct Call<'a> {
 }
 
 impl Call<'_> {
-    async fn send(&self, token: Option<HeaderValue>) -> Result<Responses, Status> {
+    async fn send(&self, credentials: Option<(HeaderName, HeaderValue)>) -> Result<Responses, Status> {
         let upstream = Arc::clone(self.upstream);
-        let response = upstream.client.forward(&upstream.lane, || Some(self.request(token.clone()))).await?;
+        let response = upstream.client.forward(&upstream.lane, || Some(self.request(credentials.clone()))).await?;
         let source = Source::local(response_data(response, lost));
         let mut reader = MessageReader::new(source, Encoding::Gzip, Arc::clone(self.inflight), RESPONSE_BYTES_MAX);
         let first = reader.next().await?.ok_or_else(|| lost("the response is empty"))?;
@@ -173,7 +210,7 @@ impl Call<'_> {
         Ok((first, rest.boxed()))
     }
 
-    fn request(&self, token: Option<HeaderValue>) -> Request<MemberBody> {
+    fn request(&self, credentials: Option<(HeaderName, HeaderValue)>) -> Request<MemberBody> {
         let mut request = Request::new(MemberBody::new(Full::new(self.frame.clone())));
         *request.method_mut() = http::Method::POST;
         *request.uri_mut() = Uri::from_static(self.method.grpc_path());
@@ -185,11 +222,17 @@ impl Call<'_> {
         if self.needs_leader {
             headers.insert(REQUIRES_LEADER_HEADER, HeaderValue::from_static("true"));
         }
-        if let Some(token) = token {
-            headers.insert(TOKEN_HEADER, token);
-        }
+        headers.extend(credentials);
         request
     }
+}
+
+/// The scheme cannot express a name with a colon.
+fn basic(name: &str, password: &str) -> Option<HeaderValue> {
+    let encoded = BASE64_STANDARD.encode(format!("{name}:{password}"));
+    let mut value = HeaderValue::try_from(format!("Basic {encoded}")).ok().filter(|_| !name.contains(':'))?;
+    value.set_sensitive(true);
+    Some(value)
 }
 
 fn status(error: Error) -> Status {

@@ -55,14 +55,14 @@ impl Activity {
         let new = || Recent { keyspace, current_start: now, current: Window::default(), previous: None };
         let window = &mut recent.get_or_insert_with(new).current;
         window.total += usage;
-        window.users.add(shortened(requester.user.as_deref().unwrap_or_default().as_bytes()), usage);
+        window.users.add(shortened(requester.user.as_deref().unwrap_or_default().as_bytes()), usage, |user| user);
         match requester.connection.as_ref().map(|connection| connection.remote) {
-            Some(Remote::Tcp(address)) => window.clients.add(&Some(address.ip().to_canonical()), usage),
-            Some(Remote::Unix) => window.clients.add(&None, usage),
+            Some(Remote::Tcp(address)) => window.clients.add(&Some(address.ip().to_canonical()), usage, |ip| ip),
+            Some(Remote::Unix) => window.clients.add(&None, usage, |ip| ip),
             None => {}
         }
         if !key.is_empty() {
-            window.prefixes.add(prefix::of(shortened(key)), usage);
+            window.prefixes.add(prefix::of(shortened(key)), usage, prefix::parent);
         }
     }
 
@@ -74,13 +74,9 @@ impl Activity {
         let covered = now - *current_start + previous.as_ref().map_or(Duration::ZERO, |_| WINDOW);
         let rate = |count: u64| (count as f64 / covered.max(COVERED_MIN).as_secs_f64()).round() as u64;
         let source = |name: &[u8], usage: &Usage| {
-            let mut source = LoadSource::default();
-            source.keyspace = keyspace_name.to_owned();
-            source.name = Bytes::copy_from_slice(name);
-            source.millirequests_per_second = rate(usage.requests * 1000);
-            source.bytes_per_second = rate(usage.bytes);
-            source.micros_per_second = rate(usage.micros);
-            source
+            let rates =
+                Usage { requests: rate(usage.requests * 1000), bytes: rate(usage.bytes), micros: rate(usage.micros) };
+            row(keyspace_name, name, rates)
         };
         let address = |ip: &Option<IpAddr>| ip.map_or_else(|| Remote::Unix.to_string(), |ip| ip.to_string());
         for window in previous.iter().chain([current]).filter(|window| window.total != Usage::default()) {
@@ -88,12 +84,35 @@ impl Activity {
             out.users.extend(window.users.iter().map(|(name, usage)| source(name, usage)));
             out.clients.extend(window.clients.iter().map(|(ip, usage)| source(address(ip).as_bytes(), usage)));
             out.prefixes.extend(window.prefixes.iter().map(|(prefix, usage)| source(prefix, usage)));
+            if window.prefixes.dropped != Usage::default() {
+                out.prefixes.push(source(b"", &window.prefixes.dropped));
+            }
         }
     }
 }
 
+/// `rates` is per second, and counts requests in thousandths.
+fn row(keyspace: &str, name: &[u8], rates: Usage) -> LoadSource {
+    let mut row = LoadSource::default();
+    keyspace.clone_into(&mut row.keyspace);
+    row.name = Bytes::copy_from_slice(name);
+    row.millirequests_per_second = rates.requests;
+    row.bytes_per_second = rates.bytes;
+    row.micros_per_second = rates.micros;
+    row
+}
+
+fn rates_of(row: &LoadSource) -> Usage {
+    Usage { requests: row.millirequests_per_second, bytes: row.bytes_per_second, micros: row.micros_per_second }
+}
+
+/// Never cuts inside a UTF-8 character.
 fn shortened(name: &[u8]) -> &[u8] {
-    &name[..name.len().min(NAME_BYTES_MAX)]
+    if name.len() <= NAME_BYTES_MAX {
+        return name;
+    }
+    let starts_character = |at: &usize| !matches!(name[*at], 0x80..=0xbf);
+    &name[..(NAME_BYTES_MAX - 3..=NAME_BYTES_MAX).rfind(starts_character).unwrap_or(NAME_BYTES_MAX)]
 }
 
 fn expire(recent: &mut Option<Recent>, keyspace: ClusterId, now: Instant) {
@@ -107,22 +126,25 @@ fn expire(recent: &mut Option<Recent>, keyspace: ClusterId, now: Instant) {
 /// Adds up the rows of each source, and keeps the largest.
 pub fn combine(response: &mut TopResponse) {
     let TopResponse { keyspaces, users, clients, prefixes, .. } = response;
-    for list in [keyspaces, users, clients, prefixes] {
-        let mut sums: BTreeMap<(String, Bytes), LoadSource> = BTreeMap::new();
-        for row in list.drain(..) {
-            let add = |sum: &mut LoadSource| {
-                sum.millirequests_per_second += row.millirequests_per_second;
-                sum.bytes_per_second += row.bytes_per_second;
-                sum.micros_per_second += row.micros_per_second;
-            };
-            sums.entry((row.keyspace.clone(), row.name.clone())).and_modify(add).or_insert(row);
-        }
-        list.extend(sums.into_values());
-        keep_largest(list, RESPONSE_ROWS, |it| {
-            [it.millirequests_per_second, it.bytes_per_second, it.micros_per_second]
-        });
-        list.sort_by_key(|row| std::cmp::Reverse(row.millirequests_per_second));
+    for list in [keyspaces, users, clients] {
+        combine_list(list, |_| {});
     }
+    combine_list(prefixes, prefix::merge_small);
+}
+
+/// `regroup` may merge the sources of one keyspace.
+fn combine_list(list: &mut Vec<LoadSource>, regroup: fn(&mut BTreeMap<Vec<u8>, Usage>)) {
+    let mut keyspaces: BTreeMap<String, BTreeMap<Vec<u8>, Usage>> = BTreeMap::new();
+    for row in list.drain(..) {
+        let rates = rates_of(&row);
+        *keyspaces.entry(row.keyspace).or_default().entry(row.name.to_vec()).or_default() += rates;
+    }
+    for (keyspace, mut sources) in keyspaces {
+        regroup(&mut sources);
+        list.extend(sources.iter().map(|(name, rates)| row(&keyspace, name, *rates)));
+    }
+    keep_largest(list, RESPONSE_ROWS, |row| rates_of(row).measures());
+    list.sort_by_key(|row| std::cmp::Reverse(row.millirequests_per_second));
 }
 
 #[cfg(test)]
@@ -155,5 +177,52 @@ mod tests {
         assert_eq!(rates(1, 17), [" 200", "app 200", "a/ 200"]);
         assert!(rates(1, 20).is_empty());
         assert!(rates(2, 12).is_empty(), "another keyspace of the same name");
+    }
+
+    /// The prefixes with their requests, largest first, after 3,000 requests for `key(id)` and 100 for `config/app`.
+    fn ranking(ids: u32, key: fn(&str) -> String) -> Vec<(String, u64)> {
+        let requester = Requester { connection: None, user: None, keyspace: None };
+        let (activity, keyspace, now) = (Activity::default(), ClusterId::new(1), Instant::now());
+        let usage = Usage { requests: 1, bytes: 50, micros: 50 };
+        for request in 0..3000 {
+            let id: String = (request % ids).to_string().bytes().map(|digit| char::from(digit - b'0' + b'a')).collect();
+            activity.record(keyspace, &requester, key(&id).as_bytes(), usage, now);
+            if request % 30 == 0 {
+                activity.record(keyspace, &requester, b"config/app", usage, now);
+            }
+        }
+        let mut response = TopResponse::default();
+        activity.report(keyspace, "default", now, &mut response);
+        combine(&mut response);
+        let rows = response.prefixes.iter();
+        rows.map(|row| (row.name.escape_ascii().to_string(), row.millirequests_per_second / 1000)).collect()
+    }
+
+    #[test]
+    fn ids_without_digits_count_under_their_parent() {
+        for ids in [40, 200, 3000] {
+            let expected = |first: &str| [(first.to_owned(), 3000), ("config/".to_owned(), 100)];
+            assert_eq!(ranking(ids, |id| format!("sessions/{id}/token")), expected("sessions/"), "{ids}");
+            assert_eq!(ranking(ids, |id| format!("session_{id}")), expected("session_"), "{ids}");
+        }
+    }
+
+    #[test]
+    fn a_few_busy_prefixes_keep_their_rows() {
+        let rows = ranking(2, |kind| format!("/registry/{kind}/web"));
+        assert_eq!(rows[..2], [("/registry/a/".to_owned(), 1500), ("/registry/b/".to_owned(), 1500)]);
+    }
+
+    #[test]
+    fn keys_without_a_common_prefix_are_counted_together() {
+        let rows = ranking(3000, str::to_owned);
+        assert_eq!(rows[0].0, "");
+        assert_eq!(rows.iter().map(|(_, requests)| requests).sum::<u64>(), 3100);
+    }
+
+    #[test]
+    fn a_long_name_is_cut_between_characters() {
+        let name = format!("a{}", "語".repeat(40));
+        assert_eq!(str::from_utf8(shortened(name.as_bytes())), Ok(&name[..94]));
     }
 }
