@@ -245,7 +245,12 @@ interface Responses {
   "lease/revoke": object;
   "lease/timetolive": LeaseStatus;
   "quorate/archive-diff": DiffResponse;
-  "quorate/archive-read": { replay?: ReplayProgress; revision?: string; range?: RangeResponse; changes?: ChangesResponse };
+  "quorate/archive-read": {
+    replay?: ReplayProgress;
+    revision?: string;
+    range?: RangeResponse;
+    changes?: ChangesResponse;
+  };
   "quorate/changes": ChangesResponse;
   "quorate/diff": DiffResponse;
   "quorate/history": { events?: KeyEvent[]; time_seconds?: string[]; compact_revision?: string; next?: string };

@@ -5,7 +5,7 @@ import { fromWire, prefixRange, preview } from "../bytes.js";
 import { badge, changeBadge, describe, fill, h, heading, notice, patch, sleep, table } from "../dom.js";
 import { clock, count, plural } from "../format.js";
 import { decode, isEncoded } from "../kubernetes.js";
-import { breadcrumbs, jumpForm, link, permissions } from "../navigation.js";
+import { breadcrumbs, jumpForm, permissions } from "../navigation.js";
 import { changeBadges, changedKeys, pastChanges, undoChange } from "./past.js";
 import { revertLink } from "./revert.js";
 

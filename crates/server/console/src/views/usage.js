@@ -98,21 +98,21 @@ function add(tally, page) {
 function sections({ total, rows, next }, measure) {
   if (total.keys === 0) return [next ? loading() : empty("No keys", "There is nothing to count here.")];
   const { prefix } = total;
-    const list = table({ Prefix: "half", Keys: "number", Size: "number", [`Share of ${measure}`]: "half" });
-    for (const row of largest(Array.from(rows.values()), measure)) {
-      const name =
-        row.prefix === prefix
-          ? link("keys", prefix, "Keys on this level", "")
-          : link("usage", row.prefix, preview(row.prefix.slice(prefix.lastIndexOf("/") + 1)), "code folder");
-      const bar = h("progress", { max: String(total[measure]), value: String(row[measure]), "aria-hidden": "true" });
-      const share = h(
-        "span",
-        { class: "share" },
-        bar,
-        h("span", {}, `${((row[measure] / total[measure]) * 100).toFixed(1)}%`),
-      );
-      list.body.append(list.row(name, count(row.keys), size(row.bytes), share));
-    }
+  const list = table({ Prefix: "half", Keys: "number", Size: "number", [`Share of ${measure}`]: "half" });
+  for (const row of largest(Array.from(rows.values()), measure)) {
+    const name =
+      row.prefix === prefix
+        ? link("keys", prefix, "Keys on this level", "")
+        : link("usage", row.prefix, preview(row.prefix.slice(prefix.lastIndexOf("/") + 1)), "code folder");
+    const bar = h("progress", { max: String(total[measure]), value: String(row[measure]), "aria-hidden": "true" });
+    const share = h(
+      "span",
+      { class: "share" },
+      bar,
+      h("span", {}, `${((row[measure] / total[measure]) * 100).toFixed(1)}%`),
+    );
+    list.body.append(list.row(name, count(row.keys), size(row.bytes), share));
+  }
   return [
     facts({
       Keys: count(total.keys),
