@@ -4,7 +4,7 @@ import { call, keyspace as selected } from "../api.js";
 import { keyspaceBackup } from "../backup.js";
 import { action, badge, card, checkboxField, describe, empty, facts, field, fill, h, heading } from "../dom.js";
 import { loading, notice, patch, sleep, table } from "../dom.js";
-import { count, duration, size } from "../format.js";
+import { configuredSize, count, duration, size } from "../format.js";
 import { cluster } from "../monitor.js";
 import { go, link } from "../navigation.js";
 import { keyspaceAddress, NAME_PATTERN } from "../selector.js";
@@ -36,7 +36,8 @@ const openLink = (name, label, style) => h("a", { href: keyspaceAddress(name, "#
 const ifReported = ({ revision }, figure) => (Number(revision ?? 0) > 0 ? figure : "–");
 
 /** @type {(keyspace: Keyspace) => string} Without a quota of its own, each member's applies. */
-const quota = ({ settings }) => (Number(settings?.quota_bytes ?? 0) > 0 ? size(settings?.quota_bytes) : "Default");
+const quota = ({ settings }) =>
+  Number(settings?.quota_bytes ?? 0) > 0 ? configuredSize(settings?.quota_bytes) : "Default";
 
 /** @type {(view: View) => View} */
 export const inDefaultKeyspace = (view) => async (main, argument, signal) => {
@@ -49,8 +50,14 @@ export const inDefaultKeyspace = (view) => async (main, argument, signal) => {
 export const loadKeyspaces = async (name, signal) =>
   (await call("quorate/keyspace/list", { name }, { signal, needsLeader: false })).keyspaces;
 
+/** @type {(keyspace: Keyspace) => Keyspace} Keeps the figures, but none of the states that may have changed since. */
+function unconfirmed(keyspace) {
+  const replicas = keyspace.replicas?.map((replica) => ({ ...replica, role: "unknown" }));
+  return { ...keyspace, state: "unknown", problems: [], backups: [], replicas };
+}
+
 /**
- * Renders fresh state into `parent` until the user leaves. After a failure the previous state stays, under the error.
+ * Renders fresh state into `parent` until the user leaves. After a failure the previous figures stay, under the error.
  * @type {(parent: Element, name: string, first: Keyspace[], signal: AbortSignal, render: (all: Keyspace[]) => Node[]) => Promise<void>}
  */
 export async function followKeyspaces(parent, name, first, signal, render) {
@@ -65,7 +72,7 @@ export async function followKeyspaces(parent, name, first, signal, render) {
     try {
       [keyspaces, failure] = [await loadKeyspaces(name, signal), ""];
     } catch (error) {
-      failure = describe(error);
+      [keyspaces, failure] = [keyspaces.map(unconfirmed), describe(error)];
     }
   }
 }
