@@ -1,8 +1,8 @@
 // A line chart of the reads and writes in recent samples.
 
 import { h, svg } from "./dom.js";
-import { rounded } from "./format.js";
-import { WINDOW_MS } from "./monitor.js";
+import { clock, rounded } from "./format.js";
+import { cluster, WINDOW_MS } from "./monitor.js";
 
 /** The line is interrupted where samples are further apart than this. */
 const GAP_MS = 5000;
@@ -37,13 +37,14 @@ export function chart(samples, measure, unit) {
       path += sample.time - previous > GAP_MS ? `M${point}h0` : `L${point}`;
       previous = sample.time;
     }
-    const now = latest?.[kind][measure] ?? null;
+    const now = latest && !cluster.isStale ? latest[kind][measure] : null;
     const label = kind === "reads" ? "Reads " : "Writes ";
     return {
       line: svg("path", { class: kind, d: path }),
       legend: h("span", { class: kind }, label, h("strong", {}, now === null ? "–" : rounded(now) + unit)),
     };
   });
+  const period = cluster.isStale ? [cluster.time - WINDOW_MS, cluster.time].map(clock) : ["2 min ago", "now"];
   return h(
     "div",
     { class: "chart" },
@@ -55,6 +56,6 @@ export function chart(samples, measure, unit) {
       svg("path", { class: "grid", d: "M0 0H100M0 50H100M0 100H100" }),
       ...series.map(({ line }) => line),
     ),
-    h("div", { class: "x", "aria-hidden": "true" }, h("span", {}, "2 min ago"), h("span", {}, "now")),
+    h("div", { class: "x", "aria-hidden": "true" }, ...period.map((label) => h("span", {}, label))),
   );
 }

@@ -4,7 +4,7 @@ import { call } from "../api.js";
 import { likeliestMistake } from "../bursts.js";
 import { fromWire, preview } from "../bytes.js";
 import { commonPrefix, readBackup, readChanges } from "../changelog.js";
-import { action, badge, checkboxField, describe, field, fill, h, loading, notice, timestamp } from "../dom.js";
+import { action, badge, checkboxField, describe, field, fill, h, loading, notice, sleep, timestamp } from "../dom.js";
 import { count, dateTime, parseTime, plural, timeZone } from "../format.js";
 import { link } from "../navigation.js";
 import { revisionBefore } from "../revert.js";
@@ -15,6 +15,7 @@ import { progress, revertLink } from "./revert.js";
 const PAGE = 50;
 /** How far back the search for a mistake goes by itself. A page has up to 1,000 revisions with deletions. */
 const HINT_PAGES_MAX = 10;
+const HINT_PATIENCE_MS = 1000;
 
 /** @typedef {{prefix: Bytes, onlyDeletions: boolean, sinceMs: number, untilMs: number}} Filter A time of 0 is open. */
 
@@ -113,11 +114,12 @@ async function showChanges(parent, filter, signal) {
   };
   more.addEventListener("click", action(problems, showPage));
   const revision = await showPage();
-  fill(parent, hint, list, note, problems, more);
   if (!start.isInBackup) {
-    // The list is complete without the hint.
-    findDeletions(selection, revision, filter, signal).then(learn, () => {});
+    // A late hint moves the rows. The list is complete without one, so it waits only briefly, and ignores a failure.
+    const hinted = findDeletions(selection, revision, filter, signal).then(learn, () => {});
+    await Promise.race([hinted, sleep(HINT_PATIENCE_MS)]);
   }
+  fill(parent, hint, list, note, problems, more);
   return revision;
 }
 

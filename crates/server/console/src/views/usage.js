@@ -1,7 +1,7 @@
 // The prefixes of one level that hold the most keys and bytes. Results appear while the member is still counting.
 
 import { isDenied, read } from "../api.js";
-import { fromWire, preview } from "../bytes.js";
+import { fromWire, prefixRange, preview } from "../bytes.js";
 import { describe, empty, facts, fill, h, heading, loading, notice, patch, table } from "../dom.js";
 import { count, size } from "../format.js";
 import { breadcrumbs, jumpForm, link, permissions } from "../navigation.js";
@@ -58,17 +58,19 @@ export async function usageView(main, prefix, signal) {
 }
 
 /**
- * The separator that the prefix ends with, unless that is a slash. Otherwise a colon if more of the first entries have
- * one than a slash.
+ * The separator that the prefix ends with, unless that is a slash. Otherwise a colon if most keys have only that.
  * @type {(prefix: Bytes, signal: AbortSignal) => Promise<string>}
  */
 async function guessSeparator(prefix, signal) {
   const last = prefix.slice(-1);
   if (last !== "/" && SEPARATORS.includes(last)) return last;
-  const { entries = [] } = await read("quorate/list", { prefix: btoa(prefix) }, signal);
-  const names = entries.map(({ key }) => fromWire(key).slice(prefix.length));
-  const having = (/** @type {string} */ separator) => names.filter((name) => name.includes(separator)).length;
-  return having(":") > having("/") ? ":" : "/";
+  const { entries = [], next } = await read("quorate/list", { prefix: btoa(prefix) }, signal);
+  const withColon = entries.filter(({ key, is_prefix }) => !is_prefix && fromWire(key).includes(":", prefix.length));
+  if (withColon.length <= entries.length / 2) return "/";
+  if (next) return ":";
+  // One entry can stand for any number of keys.
+  const all = await read("kv/range", { ...prefixRange(prefix), count_only: true }, signal);
+  return withColon.length > Number(all.count) / 2 ? ":" : "/";
 }
 
 /** @type {(prefix: Bytes) => Tally} */
