@@ -2,9 +2,10 @@
 
 import { call, isDenied, keyspace } from "./api.js";
 import { prefixRange, preview, shellQuote } from "./bytes.js";
+import { REPLAY_POLL_MS } from "./changelog.js";
 import { sleep } from "./dom.js";
 import { hexId, size } from "./format.js";
-import { changedKeys, commonPrefix, keyOf, REPLAY_POLL_MS, revisionBefore } from "./revision.js";
+import { changedKeys, keyOf, revisionBefore } from "./revision.js";
 
 /** The page holds the old and the current value of every key in a plan. */
 export const KEYS_MAX = 10_000;
@@ -78,7 +79,7 @@ const isSame = (one, other) => one?.key === other?.key && one?.value === other?.
 /** @type {(error: unknown) => string} */
 const messageOf = (error) => (error instanceof Error ? error.message : String(error));
 
-/** @typedef {[point: Point, signal: AbortSignal, report: import("./revision.js").Report]} Reading */
+/** @typedef {[point: Point, signal: AbortSignal, report: import("./changelog.js").Report]} Reading */
 
 /** @type {(scope: Scope, ...reading: Reading) => Promise<Plan>} */
 export async function planRevert(scope, point, signal, report) {
@@ -98,10 +99,7 @@ async function selectKeys(scope, point, signal, report) {
   if (scope.selection !== "next") return { ...scope, includes: scope.selection ? isMissing : () => true };
   if (!("from_revision" in point)) throw new Error("Undoing one change needs its revision.");
   const revision = String(BigInt(point.from_revision) + 1n);
-  const changed = await changedKeys(revision, scope.path, KEYS_MAX, signal, report);
-  if (!changed) throw new Error(`Revision ${revision} has changed none of these keys.`);
-  const { first, last, kinds } = changed;
-  const range = first === last ? { path: first, isPrefix: false } : { path: commonPrefix(first, last), isPrefix: true };
+  const { kinds, ...range } = await changedKeys(revision, scope.path, KEYS_MAX, signal, report);
   // Only the deletion of a range has that many keys.
   if (!kinds) return { ...range, selection: "missing", includes: isMissing };
   const includes = (/** @type {KeyChange} */ change) => {

@@ -6,7 +6,7 @@ import { fromWire, preview } from "../bytes.js";
 import { diffViewer } from "../diff.js";
 import { action, badge, card, confirm, describe, empty, facts, field, fill, h, heading } from "../dom.js";
 import { loading, notice } from "../dom.js";
-import { count, dateTime, duration, plural, size, timeZone } from "../format.js";
+import { count, dateTime, duration, parseTime, plural, size, timeZone } from "../format.js";
 import { breadcrumbs, go, link } from "../navigation.js";
 import { applyRevert, batches, BYTES_MAX, checkRevert, clusterName, hasKeys, KEYS_MAX } from "../revert.js";
 import { planRevert, revertCommand } from "../revert.js";
@@ -108,14 +108,6 @@ function parsePoint(text) {
   throw new Error("This address has neither a revision nor a time.");
 }
 
-/** @type {(text: string) => string} Converts a local time in the form of `dateTime`. The seconds are optional. */
-function toUtc(text) {
-  const ms = Date.parse(text.replace(" ", "T"));
-  // `Date` accepts February 30, and the hour that daylight saving time skips.
-  if (ms > 0 && [text, `${text}:00`].includes(dateTime(ms))) return new Date(ms).toISOString();
-  throw new Error(`Enter a valid time, such as ${dateTime(Date.now())}.`);
-}
-
 /** @type {(scope: Scope, point: Point | null) => HTMLElement} */
 function pointForm(scope, point) {
   const problems = h("div");
@@ -130,7 +122,7 @@ function pointForm(scope, point) {
     // The console shows revisions with separators.
     const digits = revision.value.replace(/[,\s]/g, "");
     if (!time.value && !/^[1-9]\d*$/.test(digits)) throw new Error("Enter a time, or a revision of at least 1.");
-    go(viewOf(scope), `${time.value ? toUtc(time.value.trim()) : digits}/${scope.path}`);
+    go(viewOf(scope), `${time.value ? new Date(parseTime(time.value)).toISOString() : digits}/${scope.path}`);
   });
   const fields = [field(`Time (${timeZone()})`, time), field("Or revision", revision)];
   return h(
