@@ -777,7 +777,7 @@ def test_no_view_overflows_a_narrow_screen(page, member):
     member.cli("keyspace", "create", keyspace)
     page.set_viewport_size({"width": 360, "height": 640})
     backgrounds, lists = set(), ("changes/", "leases/", "usage/", "keyspaces/", "backup/", "search/long/")
-    forms = (f"edit/{key}", "new/", f"keyspace/{keyspace}", "new-keyspace/", "revert/1/a/", "trash/", "load/")
+    forms = (f"edit/{key}", "new/", f"keyspace/{keyspace}", "new-keyspace/", "revert-next/1/a/", "trash/", "load/")
     for view in ("cluster/", "keys/a/", f"key/{key}", f"history/{key}", *forms, *lists):
         page.emulate_media(color_scheme="dark" if len(backgrounds) % 2 else "light")
         page.goto("about:blank")

@@ -145,7 +145,7 @@ def select_keyspace(page: Page, name: str) -> None:
 
 def sign_in(page: Page, user: str, password: str) -> None:
     page.get_by_label("User").fill(user)
-    page.get_by_label("Password").fill(password)
+    page.get_by_label("Password", exact=True).fill(password)
     page.keyboard.press("Enter")
 
 

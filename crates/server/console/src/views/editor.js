@@ -5,8 +5,8 @@ import { escape, fromHex, fromText, fromWire, toHex, toText, unescape } from "..
 import { diffViewer } from "../diff.js";
 import { action, confirm, describe, empty, field, fill, h, heading, loading, notice } from "../dom.js";
 import { count } from "../format.js";
-import { draftForm, release } from "../leaving.js";
-import { breadcrumbs, finish, go, link } from "../navigation.js";
+import { draftForm } from "../leaving.js";
+import { breadcrumbs, finish, link } from "../navigation.js";
 import { compactJson, formatSwitch, indentJson, isJsonDocument, jsonError } from "../value.js";
 import { findDamage, keyWriter } from "../write.js";
 
@@ -145,10 +145,7 @@ export async function editView(main, key, signal) {
       fill(problems, box);
       box.focus();
     });
-  const discard = () => {
-    release(problems);
-    go("edit", key);
-  };
+  const discard = () => finish(problems, "edit", key, "Discarded your edit.");
   /** @type {(current: KeyValue | undefined) => HTMLElement} */
   const conflict = (current) => {
     const ttl = !current && seen.ttl ? ttlInput(seen.ttl) : undefined;

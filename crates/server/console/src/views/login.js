@@ -3,6 +3,7 @@
 import { currentUser, keyspace, revokeToken, signIn } from "../api.js";
 import { action, field, h, notice } from "../dom.js";
 import { hasUnsaved, mayLeave, restart } from "../leaving.js";
+import { cluster } from "../monitor.js";
 import { announceSignOut, dropLogins, dropProxyCredentials, hasMissedSignOut } from "../session.js";
 
 /** Set in the session storage if a token has survived the latest sign-out. */
@@ -79,7 +80,10 @@ export async function signOut() {
 /** Ends this tab's part of the session if any tab has signed out. Unsaved text waits behind the sign-in form. */
 export async function followSignOut() {
   if (!hasMissedSignOut()) return;
-  if (hasUnsaved()) return revokeTokens();
+  if (hasUnsaved()) {
+    owner ??= cluster.overview?.user ?? null;
+    return revokeTokens();
+  }
   clearPage();
   await revokeTokens();
   restart();

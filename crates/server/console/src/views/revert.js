@@ -54,7 +54,9 @@ const revertView = (kind) => async (main, argument, signal) => {
     fill(top, title, breadcrumbs("keys", scope.path), scope.selection !== "next" && form);
   };
   const form = pointForm(asked, point);
-  showTop(asked);
+  // The keys of one change are not known yet.
+  if (asked.selection === "next") fill(top, heading("Revert"));
+  else showTop(asked);
   fill(main, top, content);
   if (!point) return;
   // An edit outdates the preview and its button, even if they have yet to arrive. The outcome of a revert stays.
