@@ -111,7 +111,9 @@ async fn the_log_grows_while_connections_hold_every_file_descriptor() {
 async fn write_without_descriptors(flags: &[&str], descriptors: u64, puts: usize) {
     let Some(server) = quorate() else { return };
     let dir = tempfile::tempdir().unwrap();
-    let (member, process, client) = start(&server, dir.path(), flags).await;
+    // The idle connections must keep their descriptors, however long the writes take.
+    let flags = [flags, &["--header-read-timeout=1h"]].concat();
+    let (member, process, client) = start(&server, dir.path(), &flags).await;
     // The member has derived its connection limit from the higher limit that it started with.
     let limit = Rlimit { current: Some(descriptors), maximum: Some(descriptors) };
     prlimit(Pid::from_raw(process.id().cast_signed()), Resource::Nofile, limit).unwrap();

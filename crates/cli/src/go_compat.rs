@@ -21,7 +21,7 @@ pub fn quote(bytes: &[u8]) -> String {
     quoted.push('"');
     for chunk in bytes.utf8_chunks() {
         chunk.valid().chars().for_each(|c| quote_char(c, &mut quoted));
-        chunk.invalid().iter().for_each(|byte| push(&mut quoted, format_args!("\\x{byte:02x}")));
+        chunk.invalid().iter().for_each(|byte| quoted.extend(hex_escape(*byte).map(char::from)));
     }
     quoted.push('"');
     quoted
@@ -38,19 +38,27 @@ fn quote_char(c: char, quoted: &mut String) {
         '\t' => quoted.push_str("\\t"),
         '\x0b' => quoted.push_str("\\v"),
         _ if is_printable(c) => quoted.push(c),
-        _ if c < ' ' || c == '\x7f' => push(quoted, format_args!("\\x{:02x}", u32::from(c))),
+        _ if c < ' ' || c == '\x7f' => quoted.extend(hex_escape(c as u8).map(char::from)),
         _ if u32::from(c) < 0x1_0000 => push(quoted, format_args!("\\u{:04x}", u32::from(c))),
         _ => push(quoted, format_args!("\\U{:08x}", u32::from(c))),
     }
 }
 
 /// `strconv.IsPrint`: letters, marks, numbers, punctuation, symbols and the ASCII space.
-fn is_printable(c: char) -> bool {
-    // `escape_debug` uses the same categories, but escapes a leading combining mark, so prepend a letter.
-    match c {
-        '\'' => true,
-        _ => format!("a{c}").escape_debug().count() == 2,
+pub(crate) fn is_printable(c: char) -> bool {
+    if c.is_ascii() {
+        return !c.is_ascii_control();
     }
+    // `escape_debug` uses the same categories, but escapes a leading combining mark, so prepend a letter.
+    let mut text = [b'a'; 5];
+    let len = 1 + c.encode_utf8(&mut text[1..]).len();
+    str::from_utf8(&text[..len]).is_ok_and(|text| text.escape_debug().count() == 2)
+}
+
+/// `\xNN`.
+pub(crate) fn hex_escape(byte: u8) -> [u8; 4] {
+    let digit = |nibble: u8| b"0123456789abcdef"[usize::from(nibble)];
+    [b'\\', b'x', digit(byte >> 4), digit(byte & 0xf)]
 }
 
 fn push(text: &mut String, arguments: std::fmt::Arguments<'_>) {

@@ -110,7 +110,7 @@ fn hit_key(request: &RangeRequest, copier: &mut KeyCopier, key: &[u8]) -> Bytes 
 }
 
 struct Hits {
-    /// The keys that passed the filters, in the order of the scan.
+    /// The keys that passed the filters and the [`Shortlist`]. Those that sort equally are in the order of the scan.
     hits: Vec<Hit>,
     /// Number of keys scanned.
     seen: usize,
@@ -122,12 +122,14 @@ fn collect<V: View>(view: &V, request: &RangeRequest, at: Revision, hits_max: us
     let mut seen = 0;
     let mut copier = KeyCopier::default();
     let mut charged = Ok(());
+    let mut shortlist = Shortlist::of(request);
     let mut take = |key: &[u8], meta: KeyMeta| {
         seen += 1;
         if passes_filters(request, &meta) {
-            let key = hit_key(request, &mut copier, key);
-            charged = view.keep(size_of::<Hit>() + key.len());
-            hits.push(Hit { key, meta });
+            charged = view.keep(size_of::<Hit>() + if request.keys_only { key.len() } else { 0 });
+            if shortlist.as_mut().is_none_or(|shortlist| shortlist.admits(&meta, &mut hits)) {
+                hits.push(Hit { key: hit_key(request, &mut copier, key), meta });
+            }
         }
         if hits.len() == hits_max || charged.is_err() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     };
@@ -203,16 +205,46 @@ impl Sort {
         Some(Self { target: request.sort_target, descend })
     }
 
-    /// Sorts hits that are in key order. The sort is stable, so ties stay in key order.
+    /// Sorts hits. The sort is stable, so ties stay in key order.
     fn apply(&self, hits: &mut [Hit]) {
-        let field: fn(&KeyMeta) -> i64 = match self.target {
+        hits.sort_by(|a, b| self.compare(&a.meta, &b.meta));
+    }
+
+    fn compare(&self, a: &KeyMeta, b: &KeyMeta) -> Ordering {
+        let ascending = match self.target {
             // The scan gives the key order. Values are not in the index, so `read` sorts by them after loading records.
-            SortTarget::Key | SortTarget::Value => return,
-            SortTarget::Version => |meta| meta.version,
-            SortTarget::Create => |meta| meta.create_revision.get(),
-            SortTarget::Mod => |meta| meta.modified.main.get(),
+            SortTarget::Key | SortTarget::Value => Ordering::Equal,
+            SortTarget::Version => a.version.cmp(&b.version),
+            SortTarget::Create => a.create_revision.cmp(&b.create_revision),
+            SortTarget::Mod => a.modified.main.cmp(&b.modified.main),
         };
-        hits.sort_by(|a, b| directed(field(&a.meta).cmp(&field(&b.meta)), self.descend));
+        directed(ascending, self.descend)
+    }
+}
+
+/// Drops the hits that cannot be within the limit of a sorted read. Finding a lock's next holder thus sorts no queue.
+struct Shortlist {
+    sort: Sort,
+    /// One more than the limit, which shows whether there are more.
+    len: usize,
+    /// The last of the best `len` hits, when they were last sorted.
+    cutoff: Option<KeyMeta>,
+}
+
+impl Shortlist {
+    fn of(request: &RangeRequest) -> Option<Self> {
+        let sort = Sort::of(request).filter(|sort| sort.target != SortTarget::Value)?;
+        Some(Self { sort, len: limit(request).checked_add(1)?, cutoff: None })
+    }
+
+    /// Whether a key that follows `hits` in key order may be among the best. Makes room for it.
+    fn admits(&mut self, meta: &KeyMeta, hits: &mut Vec<Hit>) -> bool {
+        if hits.len() == self.len.saturating_mul(2) {
+            self.sort.apply(hits);
+            hits.truncate(self.len);
+            self.cutoff = hits.last().map(|hit| hit.meta);
+        }
+        self.cutoff.is_none_or(|cutoff| self.sort.compare(meta, &cutoff).is_lt())
     }
 }
 

@@ -19,6 +19,11 @@ use std::sync::Arc;
 const CHUNK_RECORDS: usize = 256;
 const CHUNK_BYTES: usize = 1 << 20;
 
+/// Looking at this many keys in the index takes less time than reading one record.
+const KEYS_PER_RECORD: usize = 8;
+/// Limits the time that one search for writes can waste.
+const SEARCHED_KEYS_MAX: usize = 1 << 16;
+
 type Convert<T> = fn(RawRecord, &[u8]) -> Result<T>;
 
 /// Reads any revision from [`View::compacted`] to [`View::revision`] until it is dropped. The system tables (leases,
@@ -48,6 +53,43 @@ impl ReadView {
             return Err(StorageError::Rejected(quorate_core::Rejection::Compacted));
         }
         self.generation.scan(from, to.min(self.revision), self.oldest, visit)
+    }
+
+    /// Like [`ReadView::scan_records`], but may skip the records outside `ranges`, and may end before `to`. Returns the
+    /// last revision that it covers unless `visit` breaks. The cost of narrow ranges does not depend on other writes.
+    #[doc(hidden)]
+    pub fn scan_ranges(
+        &self,
+        ranges: &[&KeyRange],
+        from: Revision,
+        to: Revision,
+        visit: &mut dyn FnMut(Record) -> ControlFlow<()>,
+    ) -> Result<Revision> {
+        let Some((writes, end)) = self.sparse_writes(ranges, from, to.min(self.revision)) else {
+            return self.scan_records(from, to, visit).map(|()| to);
+        };
+        for rev in writes {
+            if visit(self.listed_record(rev)?).is_break() {
+                break;
+            }
+        }
+        Ok(end)
+    }
+
+    /// The first writes to `ranges`, if looking them up is cheaper than a scan.
+    fn sparse_writes(&self, ranges: &[&KeyRange], from: Revision, to: Revision) -> Option<(Vec<Rev>, Revision)> {
+        // The index does not list every write of the compacted revision itself.
+        if from <= self.oldest || from > to {
+            return None;
+        }
+        let after = Revision::new(from.get() - 1);
+        let revisions = |end: Revision| usize::try_from(end.get() - after.get()).unwrap_or(usize::MAX);
+        if ranges.len() > revisions(to) {
+            return None;
+        }
+        let keys_max = revisions(to).saturating_mul(KEYS_PER_RECORD).min(SEARCHED_KEYS_MAX);
+        let found = self.generation.index.first_writes(ranges, after, to, keys_max);
+        found.filter(|(writes, end)| writes.len() <= revisions(*end) / 2)
     }
 
     /// Returns the records that changed `key` at or before revision `at` and are not compacted: at most `limit`,

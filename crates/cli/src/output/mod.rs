@@ -21,7 +21,7 @@ use clap::ValueEnum;
 use quorate_proto::etcdserverpb::*;
 
 use crate::error::{CliError, Exit};
-use crate::go_compat::quote;
+use crate::go_compat::{is_printable, quote};
 
 /// The output formats.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -183,9 +183,10 @@ pub fn printable_lines(text: &str) -> String {
 /// Printable text appears as it is. Anything else is quoted, so that it cannot add a line or control the terminal.
 pub(crate) fn plain_or_quoted(bytes: &[u8]) -> String {
     // Quotes and backslashes need escaping only inside quotes.
-    let others: Vec<u8> = bytes.iter().map(|byte| if b"\"\\".contains(byte) { b'_' } else { *byte }).collect();
-    let is_plain = quote(&others).len() == others.len() + 2 && bytes.first().is_some_and(|first| *first != b'"');
-    if is_plain { String::from_utf8_lossy(bytes).into_owned() } else { quote(bytes) }
+    match str::from_utf8(bytes) {
+        Ok(text) if !text.is_empty() && !text.starts_with('"') && text.chars().all(is_printable) => text.to_owned(),
+        Ok(_) | Err(_) => quote(bytes),
+    }
 }
 
 /// Quotes a word for a POSIX shell, if it needs that. The result cannot control the terminal.

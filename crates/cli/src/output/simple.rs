@@ -167,7 +167,7 @@ fn render_kv(kv: &KeyValue, printer: Printer, out: &mut Vec<u8>) {
 
 fn render_bytes(bytes: &[u8], hex: bool, out: &mut Vec<u8>) {
     if hex {
-        bytes.iter().for_each(|byte| write!(out, "\\x{byte:02x}").expect("writing to a Vec cannot fail"));
+        out.extend(bytes.iter().copied().flat_map(crate::go_compat::hex_escape));
     } else {
         out.extend_from_slice(bytes);
     }

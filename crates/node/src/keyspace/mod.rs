@@ -501,6 +501,19 @@ impl History for StoreHistory {
         Ok(disk_reads::run_in_place(|| self.0.scan_records(from, to, visit))?)
     }
 
+    fn scan_ranges(
+        &self,
+        ranges: &[&quorate_core::KeyRange],
+        from: Revision,
+        to: Revision,
+        visit: &mut dyn FnMut(Record) -> ControlFlow<()>,
+    ) -> Result<Revision, Error> {
+        let view = self.0.view_at(from)?;
+        // The index serves only the revisions after a view's oldest.
+        let view = self.0.view_at(Revision::new(from.get() - 1)).unwrap_or(view);
+        Ok(disk_reads::run_in_place(|| view.scan_ranges(ranges, from, to, visit))?)
+    }
+
     fn previous(&self, rev: Rev) -> Result<Option<Record>, Error> {
         match self.0.record_in_memory(rev) {
             Some(record) => Ok(Some(record)),

@@ -12,6 +12,7 @@ mod queue;
 #[cfg(test)]
 mod tests;
 mod tree;
+mod writes;
 
 pub(crate) use history::{History, Kind, Version};
 pub(crate) use pages::Entry;
@@ -20,7 +21,7 @@ pub(crate) use tree::IndexTree;
 
 use crate::low_priority::yield_if_due;
 use dirty::RowState;
-use pages::{NEWEST, Order, Span};
+use pages::{NEWEST, Order, Span, Wanted};
 use parking_lot::RwLock;
 use quorate_core::{Change, KeyMeta, KeyRange, LeaseId, Record, Rev, Revision};
 use std::ops::ControlFlow;
@@ -132,7 +133,7 @@ impl KeyIndex {
         visit: &mut dyn FnMut(&[u8], KeyMeta) -> ControlFlow<()>,
     ) {
         if let Some(span) = span(range) {
-            self.scan(span, order, Some(at), |entry| entry.meta(at), visit);
+            self.scan(span, order, Wanted::LiveAt(at), |entry| entry.meta(at), visit);
         } else if let Some(meta) = self.get(range.start(), at) {
             let _ = visit(range.start(), meta);
         }
@@ -146,29 +147,6 @@ impl KeyIndex {
         let versions = entry.versions();
         let revisions = history::retained(&versions, compacted, at).chunk_by(|a, b| a.rev().main == b.rev().main);
         revisions.rev().take(limit).flat_map(|writes| writes.iter().rev()).map(Version::rev).collect()
-    }
-
-    /// Visits the writes to `range` in the revisions after `after`, up to `until`: in key order, and for each key the last
-    /// write of each revision, newest first. A break skips the key's older writes. `visit` runs under the lock.
-    pub fn visit_writes(
-        &self,
-        range: &KeyRange,
-        after: Revision,
-        until: Revision,
-        mut visit: impl FnMut(Rev, Kind) -> ControlFlow<()>,
-    ) {
-        let mut visit_key = |entry: Entry<'_>| {
-            let versions = entry.versions();
-            let revisions = history::until(&versions, until).chunk_by(|a, b| a.rev().main == b.rev().main);
-            let mut writes = revisions.rev().filter_map(<[Version]>::last).take_while(|last| last.rev().main > after);
-            let _ = writes.try_for_each(|write| visit(write.rev(), write.kind));
-            None
-        };
-        if let Some(span) = span(range) {
-            self.scan(span, Order::Ascending, None, visit_key, &mut |_, ()| ControlFlow::Continue(()));
-        } else if let Some(entry) = self.tree.read().pages.get(range.start()) {
-            visit_key(entry);
-        }
     }
 
     /// Counts the keys in `range` that are live at revision `at`.
@@ -197,7 +175,7 @@ impl KeyIndex {
             history::retained(&entry.versions(), compacted, revision).iter().map(Version::rev).for_each(&mut visit);
             None
         };
-        self.scan(Span::default(), Order::Ascending, None, visit_key, &mut |_, ()| ControlFlow::Continue(()));
+        self.scan(Span::default(), Order::Ascending, Wanted::All, visit_key, &mut |_, ()| ControlFlow::Continue(()));
     }
 
     /// Whether `record` is at or below `revision` and survives a compaction to `compacted`.
@@ -215,12 +193,12 @@ impl KeyIndex {
     }
 
     /// Runs `extract` on the keys in `span` under the lock, and visits the results outside it. Writers only wait for one
-    /// chunk to be copied, and `visit` may read the index again. Keys that are not live at `live_at` may be skipped.
+    /// chunk to be copied, and `visit` may read the index again. Keys that are not `wanted` may be skipped.
     fn scan<T>(
         &self,
         span: Span<'_>,
         order: Order,
-        live_at: Option<Revision>,
+        wanted: Wanted,
         mut extract: impl FnMut(Entry<'_>) -> Option<T>,
         visit: &mut dyn FnMut(&[u8], T) -> ControlFlow<()>,
     ) {
@@ -244,7 +222,7 @@ impl KeyIndex {
                 let is_full = found.len() == found_max || examined == EXAMINED_KEYS_MAX || keys.len() >= BYTES_PER_LOCK;
                 if is_full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
             };
-            let last = self.tree.read().pages.scan(rest, order, live_at, copy).map(Entry::key);
+            let last = self.tree.read().pages.scan(rest, order, wanted, copy).map(Entry::key);
             let mut start = 0;
             for (end, value) in found.drain(..) {
                 if visit(&keys[start..end], value).is_break() {

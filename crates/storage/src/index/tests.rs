@@ -108,6 +108,8 @@ impl Fixture {
             assert!(found == expected, "{order:?} scan at {at}: {} keys instead of {}", found.len(), expected.len());
         }
         assert_eq!(self.index.count(range, at), expected.len() as i64, "count at {at}");
+        self.check_writes(range, at, self.revision);
+        self.check_writes(range, self.compacted, at);
         if let Some(span) = span(range) {
             let tree = self.index.tree.read();
             let (live, last) = tree.pages.count(span, at, 3);
@@ -115,6 +117,15 @@ impl Fixture {
             let covered = expected.iter().filter(|(key, _)| last.as_ref().is_none_or(|last| key <= last));
             assert_eq!(live, covered.count() as i64, "partial count at {at}");
         }
+    }
+
+    fn check_writes(&self, range: &KeyRange, after: Revision, until: Revision) {
+        let Some((found, end)) = self.index.first_writes(&[range], after, until, usize::MAX) else { return };
+        let histories = self.model.iter().filter(|(key, _)| range.contains(key));
+        let writes = histories.flat_map(|(_, history)| history).map(|(rev, _)| *rev);
+        let mut expected: Vec<_> = writes.filter(|rev| after < rev.main && rev.main <= end).collect();
+        expected.sort_unstable();
+        assert_eq!(found, expected, "writes after {after}, up to {end}");
     }
 
     fn check_keys(&self) {
@@ -312,7 +323,7 @@ fn reads_examine_only_the_leaves_that_matter() {
 
     fixture.delete(&KeyRange::Interval { start: Bytes::new(), end: "/registry/pods/namespace-019".into() });
     let mut examined = 0;
-    fixture.index.tree.read().pages.scan(span, Order::Ascending, Some(fixture.revision), |entry| {
+    fixture.index.tree.read().pages.scan(span, Order::Ascending, Wanted::LiveAt(fixture.revision), |entry| {
         examined += 1;
         if entry.meta(NEWEST).is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     });
@@ -338,4 +349,25 @@ fn a_run_of_tombstones_ends_at_a_put_and_leaves_every_key_dirty() {
     assert_eq!((stats.live_keys, stats.dirty_keys), (100, 1000));
     fixture.check_keys();
     fixture.check_teardown();
+}
+
+#[test]
+fn a_search_for_writes_skips_the_keys_that_were_written_at_other_times() {
+    let mut fixture = Fixture::new(PageTree::default());
+    (0..20_000).for_each(|i| fixture.put([Bytes::from(format!("{i:05}"))], 0));
+    let everything = KeyRange::From { start: Bytes::new() };
+    let (writes, _) = fixture.index.first_writes(&[&everything], Revision::new(19_900), NEWEST, 500).unwrap();
+    assert_eq!(writes.len(), 101);
+    assert_eq!(fixture.index.first_writes(&[&everything], Revision::ZERO, NEWEST, 500), None);
+}
+
+#[test]
+fn a_search_for_many_writes_returns_the_earliest_revisions_whole() {
+    let mut fixture = Fixture::new(PageTree::default());
+    let keys = ["a", "b", "c"].map(Bytes::from);
+    (0..3000).for_each(|_| fixture.put(keys.clone(), 0));
+    let everything = KeyRange::From { start: Bytes::new() };
+    let (_, end) = fixture.index.first_writes(&[&everything], Revision::INITIAL, NEWEST, 10).unwrap();
+    assert!(Revision::new(100) < end && end < fixture.revision, "{end}");
+    fixture.check_writes(&everything, Revision::INITIAL, NEWEST);
 }

@@ -12,3 +12,4 @@ mod memory;
 mod missing_rows;
 mod model;
 mod restart;
+mod sparse_scan;

@@ -1,7 +1,5 @@
 //! Prints a list of items in the simple, JSON or table format.
 
-use std::fmt::Write as _;
-
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use quorate_client::KeyValue;
@@ -10,6 +8,7 @@ use serde_json::{Value, json};
 
 use crate::context::Context;
 use crate::error::{CliError, Exit};
+use crate::go_compat::hex_escape;
 use crate::output::{Format, decoded, plain_or_quoted, print_line, table, write};
 
 /// An item of a [`Listing`] whose table has `N` columns.
@@ -32,10 +31,7 @@ impl Style {
     /// The bytes on one line, in a form that cannot control the terminal.
     pub fn text(self, bytes: &[u8]) -> String {
         if self.hex {
-            return bytes.iter().fold(String::new(), |mut text, byte| {
-                write!(text, "\\x{byte:02x}").expect("writing to a String cannot fail");
-                text
-            });
+            return bytes.iter().copied().flat_map(hex_escape).map(char::from).collect();
         }
         plain_or_quoted(bytes)
     }

@@ -83,8 +83,8 @@ impl LocalKeyspace {
     pub async fn lease_time_to_live(&self, id: LeaseId, keys: bool) -> Result<WithHeader<LeaseTimeToLive>, Error> {
         self.check_serves_data()?;
         self.check_not_lost().await?;
-        let ttl_seconds = self.group().lease_remaining_seconds(id).await?;
-        self.group().linearize().await?;
+        // Together, so that both can share one round to the quorum.
+        let (ttl_seconds, _) = futures::try_join!(self.group().lease_remaining_seconds(id), self.group().linearize())?;
         let view = self.group().state.data_view()?;
         let auth = view.auth();
         auth.check_user(&self.caller)?;

@@ -10,6 +10,9 @@ use quorate_storage::{ReadView, StorageError};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
+/// How much further back each search for a page's revisions reaches than the one before.
+const WINDOW_GROWTH: i64 = 16;
+
 /// The writes of one revision.
 struct Tally {
     puts: u64,
@@ -72,11 +75,32 @@ fn newest_revisions(
     view: &ReadView,
     request: &ChangesRequest,
     after: Revision,
-    until: Revision,
+    mut until: Revision,
     count: usize,
 ) -> BTreeMap<Revision, Tally> {
+    let range = changed_range(request);
     let mut tallies = BTreeMap::<Revision, Tally>::new();
-    view.visit_writes(&changed_range(request), after, until, &mut |rev, is_deletion| {
+    // The index skips the keys that were written at other times, so look at recent revisions first.
+    let mut revisions = count as i64;
+    while tallies.len() < count && until > after {
+        let start = after.max(Revision::new(until.get().saturating_sub(revisions)));
+        tally_writes(view, &range, request, (start, until), count, &mut tallies);
+        until = start;
+        revisions = revisions.saturating_mul(WINDOW_GROWTH);
+    }
+    tallies
+}
+
+/// Adds the revisions after `after`, up to `until`, and keeps the newest `count`.
+fn tally_writes(
+    view: &ReadView,
+    range: &KeyRange,
+    request: &ChangesRequest,
+    (after, until): (Revision, Revision),
+    count: usize,
+    tallies: &mut BTreeMap<Revision, Tally>,
+) {
+    view.visit_writes(range, after, until, &mut |rev, is_deletion| {
         if tallies.len() == count && tallies.first_key_value().is_some_and(|(oldest, _)| rev.main < *oldest) {
             return ControlFlow::Break(());
         }
@@ -91,5 +115,4 @@ fn newest_revisions(
         }
         ControlFlow::Continue(())
     });
-    tallies
 }

@@ -1,6 +1,6 @@
 //! Limits how many watch streams read history at once.
 //!
-//! Each lagging stream reads all the history it missed. If thousands did so concurrently, each would read more slowly
+//! A stream with wide ranges reads all the history it missed. If thousands did so concurrently, each would read more slowly
 //! than new writes arrive and none would catch up. Instead a few read at a time while the rest wait in a queue.
 
 use super::inbox::Inbox;

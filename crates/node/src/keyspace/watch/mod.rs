@@ -64,7 +64,7 @@ pub use stream::WatchStream;
 pub use types::{MessageDetails, WatchCreate, WatchEvent, WatchMessage};
 
 use crate::common::error::Error;
-use quorate_core::{Record, Rev, Revision};
+use quorate_core::{KeyRange, Record, Rev, Revision};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
@@ -92,6 +92,21 @@ pub trait History: Send + Sync + 'static {
     /// stream.
     fn scan(&self, from: Revision, to: Revision, visit: &mut dyn FnMut(Record) -> ControlFlow<()>)
     -> Result<(), Error>;
+
+    /// Like [`scan`](Self::scan), but may skip the records outside `ranges`, and may end before `to`. Returns the last
+    /// revision that it covers unless `visit` breaks, which is at least `from`.
+    ///
+    /// # Errors
+    /// Those of [`scan`](Self::scan).
+    fn scan_ranges(
+        &self,
+        _ranges: &[&KeyRange],
+        from: Revision,
+        to: Revision,
+        visit: &mut dyn FnMut(Record) -> ControlFlow<()>,
+    ) -> Result<Revision, Error> {
+        self.scan(from, to, visit).map(|()| to)
+    }
 
     /// Returns the record at `rev`, or `None` if it has been compacted.
     ///

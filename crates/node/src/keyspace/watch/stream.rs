@@ -16,6 +16,9 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use tokio::time::Instant;
 
+/// More lagging watchers share a scan of the history, because each chunk would have to look them all up again.
+const LOOKUPS_MAX: usize = 4096;
+
 /// The receiving half of a watch stream. Dropping it ends all its watchers.
 pub struct WatchStream {
     hub: Arc<Shared>,
@@ -476,7 +479,7 @@ impl WatchStream {
         let mut chunk = Chunk { end: to, found: BTreeMap::new(), shortages: BTreeMap::new() };
         let mut kept_bytes = 0;
         let mut wanted_by = Vec::new();
-        self.hub.history.scan(from, to, &mut |record| {
+        let end = self.scan_history(from, to, &mut |record| {
             if !size.add(&record) {
                 chunk.end = size.revision();
                 return ControlFlow::Break(());
@@ -504,7 +507,23 @@ impl WatchStream {
             }
             ControlFlow::Continue(())
         })?;
+        chunk.end = chunk.end.min(end);
         Ok(chunk)
+    }
+
+    /// Visits at least the records that the lagging watchers want, up to the revision that it returns.
+    fn scan_history(
+        &self,
+        from: Revision,
+        to: Revision,
+        visit: &mut dyn FnMut(Record) -> ControlFlow<()>,
+    ) -> Result<Revision, Error> {
+        if self.behind.len() > LOOKUPS_MAX {
+            return self.hub.history.scan(from, to, visit).map(|()| to);
+        }
+        let watchers = self.behind.iter().filter_map(|(_, watch_id)| self.watchers.get(watch_id));
+        let ranges: Vec<_> = watchers.map(|watcher| &watcher.create.range).collect();
+        self.hub.history.scan_ranges(&ranges, from, to, visit)
     }
 
     /// Whether a lagging watcher wants the record and has not received it. The caller has already matched its key.

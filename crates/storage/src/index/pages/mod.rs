@@ -2,7 +2,7 @@
 //!
 //! Each subtree also records when a key in it was last created or deleted. Its count holds for every revision since,
 //! so counting a range visits at most the range's two edges and the leaves that gained or lost keys after the revision.
-//! Overwriting a key does not affect that.
+//! Overwriting a key does not affect that. Bounds on the revisions of its writes let a search for changes skip it.
 
 mod buffer;
 mod histories;
@@ -14,6 +14,7 @@ mod summary;
 mod testing;
 
 pub(crate) use leaf::Entry;
+pub(super) use summary::Wanted;
 
 use super::dirty::RowState;
 use super::history::History;
@@ -136,16 +137,16 @@ impl PageTree {
         leaves.flat_map(|leaf| (0..leaf.len()).map(|index| leaf.entry(index)))
     }
 
-    /// Visits the keys in `span` until `visit` breaks, and returns the key that it broke at. With `live_at`, skips
-    /// subtrees that are known to have no live key at that revision.
+    /// Visits the keys in `span` until `visit` breaks, and returns the key that it broke at. Skips the subtrees
+    /// that are known not to be `wanted`.
     pub fn scan(
         &self,
         span: Span<'_>,
         order: Order,
-        live_at: Option<Revision>,
+        wanted: Wanted,
         mut visit: impl FnMut(Entry<'_>) -> ControlFlow<()>,
     ) -> Option<Entry<'_>> {
-        scan(&self.root, span, order, live_at, &mut visit).break_value()
+        scan(&self.root, span, order, wanted, &mut visit).break_value()
     }
 
     /// Counts the keys in `span` that are live at revision `at`. Stops once it has had to look at `keys_max` keys
@@ -161,7 +162,7 @@ fn scan<'a>(
     node: &'a Node,
     span: Span<'_>,
     order: Order,
-    live_at: Option<Revision>,
+    wanted: Wanted,
     visit: &mut impl FnMut(Entry<'_>) -> ControlFlow<()>,
 ) -> ControlFlow<Entry<'a>> {
     match node {
@@ -173,10 +174,10 @@ fn scan<'a>(
             })
         }
         Node::Branch(branch) => try_in_order(branch.overlap(span), order, |(child, summary, span)| {
-            if live_at.is_some_and(|at| summary.live_at(at) == Some(0)) {
+            if summary.lacks(wanted) {
                 return ControlFlow::Continue(());
             }
-            scan(child, span, order, live_at, visit)
+            scan(child, span, order, wanted, visit)
         }),
     }
 }

@@ -2,9 +2,9 @@
 
 use super::keys::KeyColumn;
 use super::leaf::Leaf;
-use super::summary::{Count, Summary};
+use super::summary::{Count, Summary, Written};
 use super::{Limits, NEWEST, OnDelete, Span, buffer};
-use crate::index::history::History;
+use crate::index::history::{History, Version};
 use quorate_core::{Record, Revision};
 
 pub(super) enum Node {
@@ -26,7 +26,7 @@ pub(super) struct Branch {
 /// What an update did to a subtree, for its parent to account for.
 #[derive(Default)]
 pub(super) struct Effect {
-    /// The difference to merge into its summary, if a key was created or deleted.
+    /// The difference to merge into its summary, if a key was written.
     pub change: Option<Summary>,
     pub removed_key: bool,
     /// The nodes that were split off to the right, each after its separator.
@@ -92,7 +92,8 @@ impl Node {
         };
         if deleted > 0 {
             let current = Count { live: -(deleted as i64), since: first.rev.main };
-            *summary = summary.merge(Summary { current, previous: Count::default() });
+            let written = Written { first: first.rev.main, last: first.rev.main };
+            *summary = summary.merge(Summary { current, previous: Count::default(), written });
         }
         deleted
     }
@@ -103,7 +104,11 @@ impl Node {
             Self::Leaf(leaf) => {
                 let count = |at, since| Count { live: leaf.count(0..leaf.len(), at), since };
                 let before = Revision::new(whole.current.since.get() - 1);
-                Summary { current: count(NEWEST, whole.current.since), previous: count(before, whole.previous.since) }
+                Summary {
+                    current: count(NEWEST, whole.current.since),
+                    previous: count(before, whole.previous.since),
+                    ..whole
+                }
             }
             Self::Branch(branch) => branch.summaries.iter().copied().fold(Summary::default(), Summary::merge),
         }
@@ -155,17 +160,26 @@ fn update_leaf<T>(
 ) -> T {
     let position = found.map_or_else(|| leaf.keys.search_to_update(key, || leaf.histories.prefetch()), Ok);
     let mut history = position.map_or_else(|_| History::vacant(), |index| leaf.histories.take(index));
-    let was_empty = history.versions().is_empty();
+    let newest_before = history.versions().last().map(Version::rev);
     let was_live = history.is_live();
     let result = change(&mut history);
-    let live = i64::from(history.is_live()) - i64::from(was_live);
-    let since = history.versions().last().map_or(Revision::ZERO, |newest| newest.rev().main);
-    let current = Count { live, since };
-    if was_empty && history.versions().len() > 1 {
-        // A whole history was loaded, so the key may have come and gone at any earlier revision.
-        effect.change = Some(Summary { current, previous: current });
-    } else if live != 0 {
-        effect.change = Some(Summary { current, previous: Count::default() });
+    if let (Some(oldest), Some(newest)) = (history.versions().first(), history.versions().last())
+        && newest_before != Some(newest.rev())
+    {
+        let written = Written { first: oldest.rev().main, last: newest.rev().main };
+        let current = Count { live: i64::from(history.is_live()) - i64::from(was_live), since: written.last };
+        effect.change = Some(if newest_before.is_none() && history.versions().len() > 1 {
+            // A whole history was loaded, so the key may have come and gone at any earlier revision.
+            Summary { current, previous: current, written }
+        } else if current.live != 0 {
+            Summary { current, previous: Count::default(), written }
+        } else {
+            Summary { written, ..Summary::default() }
+        });
+    } else if was_live && !history.is_live() {
+        // A replayed tombstone was compacted at once, with all that came before it.
+        let current = Count { live: -1, since: Revision::ZERO };
+        effect.change = Some(Summary { current, ..Summary::default() });
     }
     match (position, history.is_vacant()) {
         (Ok(index), false) => leaf.histories.replace(index, history),
