@@ -3,5 +3,6 @@
 mod alone;
 mod clients;
 mod coredns;
+mod languages;
 mod patroni;
 mod software;
