@@ -1,6 +1,8 @@
 """deploy/haproxy, run in HAProxy."""
 
 import json
+import signal
+import time
 from pathlib import Path
 
 import pytest
@@ -12,6 +14,8 @@ from harness.load_balancer import AFFINITY, LEADER, LEAST_LOAD, ZONE, HttpWatch,
 from harness.process import Daemon, Daemons, run, wait_for
 
 pytestmark = pytest.mark.tools(apt=["haproxy"])
+
+ALIVE = 23795
 
 
 class HAProxy(LoadBalancer):
@@ -61,10 +65,60 @@ def test_follows_the_leader(proxy: HAProxy) -> None:
     assert proxy.grpc_served_by(LEADER) == successor
 
 
+def watch_on(proxy: HAProxy, member: int) -> HttpWatch:
+    def open_watch() -> HttpWatch | None:
+        watch = HttpWatch(proxy, LEAST_LOAD, "k")
+        if watch.member == member:
+            return watch
+        watch.close()
+        return None
+
+    return wait_for(f"a watch on n{member + 1}", open_watch)
+
+
+def test_closes_the_connections_of_a_frozen_member(proxy: HAProxy) -> None:
+    proxy.start_with_cluster()
+    follower = (proxy.cluster.leader() + 1) % 3
+    watch = watch_on(proxy, follower)
+    proxy.cluster.members[follower].process.send_signal(signal.SIGSTOP)
+    watch.wait_closed()
+    wait_for("a write", lambda: proxy.cli(LEAST_LOAD, "put", "k", "v", check=False).returncode == 0)
+
+
+@pytest.mark.slow
+def test_closes_connections_without_a_quorum_and_still_serves_status(proxy: HAProxy) -> None:
+    proxy.start_with_cluster()
+    watch = watch_on(proxy, 0)
+    for member in (1, 2):
+        proxy.cluster.members[member].kill()
+    watch.wait_closed()
+    wait_for("a serializable read", lambda: proxy.served_by(LEAST_LOAD) == 0)
+    proxy.cli(LEAST_LOAD, "endpoint", "status")
+    proxy.cli(LEAST_LOAD, "snapshot", "save", proxy.work / "snapshot.db")
+
+    fallback = watch_on(proxy, 0)
+    proxy.cluster.start(1)
+    fallback.wait_closed()
+    wait_for("a write", lambda: proxy.cli(LEAST_LOAD, "put", "k", "v", check=False).returncode == 0)
+
+
+@pytest.mark.slow
+def test_a_recovery_gets_through(proxy: HAProxy) -> None:
+    proxy.start_with_cluster()
+    for command in ["user add root --no-password", "user grant-role root root", "auth enable"]:
+        proxy.cli(LEAST_LOAD, *command.split())
+    for member in (1, 2):
+        proxy.cluster.members[member].kill()
+    wait_for("the lost quorum", lambda: http_get(f"http://{proxy.cluster.addresses[0]}:2381/readyz")[0] != 200)
+    proxy.cli(ALIVE, "recover", "--yes")
+    wait_for("a write", lambda: proxy.cli(LEAST_LOAD, "put", "k", "v", check=False).returncode == 0)
+
+
 @pytest.mark.slow
 def test_leaves_a_draining_leader_before_it_stops(proxy: HAProxy) -> None:
     proxy.start_with_cluster("--drain-delay=10m")
     leader = proxy.cluster.leader()
+    watch = watch_on(proxy, leader)
     proxy.cluster.members[leader].process.terminate()
 
     def avoids_it() -> bool:
@@ -72,6 +126,10 @@ def test_leaves_a_draining_leader_before_it_stops(proxy: HAProxy) -> None:
 
     wait_for("requests to go to the other members", avoids_it)
     assert http_get(f"http://{proxy.cluster.addresses[leader]}:2381/livez")[0] == 200
+    # Longer than the checks take to find a member down.
+    time.sleep(5)
+    proxy.cli(LEAST_LOAD, "put", "k", "v")
+    assert watch.next()["events"], "the member keeps its connections"
 
 
 @pytest.mark.slow

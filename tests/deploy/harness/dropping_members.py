@@ -39,7 +39,7 @@ def dropping_members(addresses: Sequence[str], identity: Path) -> Iterator[list[
                         stream.sendall(_EMPTY_SETTINGS_FRAME)
                     data += chunk
                     if data.startswith(b"GET "):
-                        stream.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")
+                        stream.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nok\n")
                         return
                     if any(marker in data for marker in _MARKERS):
                         received.append(stream.getsockname()[0])
