@@ -5,22 +5,26 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::time::Duration;
 
-use quorate_client::{BrowseOptions, Client, ConnectOptions, GetOptions, PutOptions, WatchOptions};
+use quorate_client::{BrowseOptions, Client, ConnectOptions, GetOptions, KeyspaceOptions, PutOptions, WatchOptions};
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{
-    LeaseGrantRequest, LeaseKeepAliveRequest, MemberAddRequest, WatchCreateRequest, WatchRequest,
+    LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse, MemberAddRequest, WatchCreateRequest,
+    WatchRequest, WatchResponse,
 };
 use quorate_proto::v3electionpb::{CampaignRequest, LeaderRequest, ProclaimRequest, ResignRequest};
 use quorate_proto::v3lockpb::{LockRequest, UnlockRequest};
 use quorate_testkit::wait::{WAIT_TIMEOUT, accept_if, eventually};
 use quorate_testkit::{Process, free_address};
+use quorate_tests::burst::BurstClient;
 use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::http;
 use quorate_tests::quorate::Quorate;
 use quorate_tests::secure::SecureCluster;
 use quorate_tests::tools::{Etcdctl, bundled, program, skip};
+use tokio::sync::mpsc::UnboundedSender;
 use tokio_stream::wrappers::UnboundedReceiverStream;
+use tonic::Streaming;
 
 /// A running proxy, killed on drop.
 struct Proxy {
@@ -276,21 +280,79 @@ async fn proxies_discover_each_other_and_sync_their_endpoints() {
     ours.client().await.get("a", None).await.expect("a read through a discovered member");
 }
 
+/// A renewal stream and a watch on one connection, which never retries and sends no pings.
+struct Streams {
+    client: quorate_tests::client::Client,
+    _renewals: UnboundedSender<LeaseKeepAliveRequest>,
+    renewed: Streaming<LeaseKeepAliveResponse>,
+    _watches: UnboundedSender<WatchRequest>,
+    events: Streaming<WatchResponse>,
+}
+
+impl Streams {
+    /// Opens them, and returns them if they have reached the member with the ID `member_id`.
+    async fn open(proxy: &Proxy, member_id: u64) -> Option<Streams> {
+        let client = quorate_tests::client::Client::new(&format!("http://{}", proxy.address), WAIT_TIMEOUT);
+        let (renewals, receiver) = tokio::sync::mpsc::unbounded_channel();
+        renewals.send(LeaseKeepAliveRequest { id: 7 }).ok()?;
+        let mut renewed =
+            client.lease().lease_keep_alive(UnboundedReceiverStream::new(receiver)).await.ok()?.into_inner();
+        let (watches, receiver) = tokio::sync::mpsc::unbounded_channel();
+        let create = WatchCreateRequest { key: "quiet".into(), ..Default::default() };
+        watches.send(WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }).ok()?;
+        let mut events = client.watch().watch(UnboundedReceiverStream::new(receiver)).await.ok()?.into_inner();
+        let headers = [renewed.message().await.ok()??.header?, events.message().await.ok()??.header?];
+        let has_reached = headers.iter().all(|header| header.member_id == member_id);
+        has_reached.then_some(Streams { client, _renewals: renewals, renewed, _watches: watches, events })
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_hung_member_receives_no_more_requests() {
+async fn clients_leave_a_frozen_member() {
     let Some(quorate) = Quorate::find() else { return };
     let Some(mut cluster) = Cluster::start(ClusterSpec::new(3)).await else { return };
-    let proxy = Proxy::start(quorate.binary(), cluster.dir(), &cluster.endpoints(), "grpc-proxy start");
     let follower = (cluster.wait_leader().await + 1) % 3;
+    let follower_id = cluster.member_id(follower, follower).await.expect("an ID");
+    let mut routes = Vec::new();
+    // Pings would end the gRPC proxy's streams too.
+    for line in ["gateway start", "grpc-proxy start --dial-keepalive-time 1h"] {
+        let proxy = Proxy::start(quorate.binary(), cluster.dir(), &cluster.endpoints(), line);
+        let streams = eventually("streams on the follower", async || Streams::open(&proxy, follower_id).await).await;
+        routes.push((streams, proxy));
+    }
     cluster.stop(follower);
-    // Each connection picks a member at random.
-    eventually("the proxy to avoid the member", async || {
-        for _ in 0..30 {
-            proxy.client().await.with_timeout(Duration::from_secs(5)).put("a", "1", None).await?;
+    for (mut streams, proxy) in routes {
+        let ends = async { (streams.renewed.message().await, streams.events.message().await) };
+        let (renewed, event) = tokio::time::timeout(WAIT_TIMEOUT, ends).await.expect("the streams end");
+        assert!(renewed.is_err() && event.is_err(), "{renewed:?}, {event:?}");
+        eventually("the same client to write", async || streams.client.put("a", "1").await).await;
+        for _ in 0..6 {
+            proxy.client().await.put("a", "1", None).await.expect("a put on a new connection");
         }
-        Ok::<(), quorate_client::Error>(())
-    })
-    .await;
+    }
+}
+
+/// The tunnel and the proxy's connections must outlast the responses that cross a cancellation.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn canceled_calls_end_no_other_stream() {
+    let Some(quorate) = Quorate::find() else { return };
+    let mut spec = ClusterSpec::new(2).with_peer_delay(Duration::from_millis(50));
+    spec.zones = vec!["a".into(), "b".into()];
+    spec.keyspace_listeners = vec!["shop".into()];
+    let Some(cluster) = Cluster::start(spec).await else { return };
+    let on_second_member = KeyspaceOptions::new().zones(["b"]).replicas(1);
+    connect(&cluster.endpoints()).await.keyspace_create("shop", on_second_member, None).await.expect("a keyspace");
+    let forwarder = [cluster.keyspace_endpoint(0, "shop")];
+    let proxy = Proxy::start(quorate.binary(), cluster.dir(), &forwarder, "grpc-proxy start");
+    let lease = connect(&forwarder).await.lease().lease_grant(LeaseGrantRequest { id: 7, ttl: 600 }).await.unwrap().id;
+
+    let client = BurstClient::connect(&format!("http://{}", proxy.address)).await.expect("a connection");
+    let mut stream = client.keep_alive().await.expect("a stream");
+    for _ in 0..6 {
+        assert_eq!(stream.renew(&[lease]).await.expect("a renewal"), [600]);
+        client.cancel_burst(500).await.expect("a read");
+    }
+    assert_eq!(stream.renew(&[lease]).await.expect("a renewal"), [600]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

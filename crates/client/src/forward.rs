@@ -1,15 +1,17 @@
 //! Forwards HTTP/2 requests without decoding them, for proxies.
 //!
-//! A request goes to a second endpoint only if the first certainly did not process it.
+//! A request goes to a second endpoint only if the first certainly did not process it, or if it is [`Movable`].
 
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::error::Error as _;
 use std::future::poll_fn;
+use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
+use futures::{FutureExt, StreamExt, stream};
 use http::{HeaderValue, Request, Response};
-use http_body_util::{BodyExt, Limited};
+use http_body_util::{BodyExt, Limited, StreamBody};
 use parking_lot::Mutex;
 use quorate_proto::health::HealthCheckRequest;
 use quorate_proto::health::health_check_response::ServingStatus;
@@ -26,6 +28,7 @@ use crate::auth::TokenBackoff;
 use crate::connection::{Connection, State};
 use crate::endpoints::{self, Backend, connect_any};
 use crate::error::{Verdict, classify, describe, is_retryable_read, is_token_error};
+use crate::monitor::Monitor;
 use crate::transport::Transport;
 use crate::{Client, Error};
 
@@ -44,6 +47,13 @@ const PROBE_EJECTION: Duration = Duration::from_secs(10);
 /// A service name for gRPC health checks. Unlike with "", a learner that rejects most calls is not serving. The check
 /// needs no credentials.
 pub const VOTER_SERVICE: &str = "quorate.voter";
+
+/// An extension of a request to [`Client::forward`], which says that the request changes nothing.
+///
+/// If its server freezes, such a request goes to another one, or its response ends with [`Code::Unavailable`]. Any
+/// other request keeps waiting, because the server may still execute it.
+#[derive(Clone, Copy, Debug)]
+pub struct Movable;
 
 /// The dedicated upstream connections of one proxied client. See [`Client::forward`].
 ///
@@ -107,6 +117,9 @@ impl Client {
     /// Each endpoint is tried at most once. `request` is called for each attempt, and returns `None` if the request
     /// cannot be replayed.
     ///
+    /// While there are requests, the endpoints are probed. Those that lag behind the others, have no leader or are
+    /// learners are tried last.
+    ///
     /// # Errors
     /// The server's status if the response headers contain an error, or [`Code::Unavailable`] if the connection fails.
     pub async fn forward(
@@ -118,7 +131,7 @@ impl Client {
         let mut rejection = None;
         let mut connect_error = None;
         loop {
-            let candidates = self.transport.endpoints.candidates_from(lane.preferred, &tried);
+            let candidates = self.candidates(lane, &tried).await;
             let connecting = connect_any(&candidates, |backend| lane.open(backend, &self.transport));
             let Some((endpoint, channel)) = connecting.await else { break };
             let status = match channel {
@@ -127,9 +140,19 @@ impl Client {
                     if let Some(keyspace) = &self.transport.keyspace {
                         keyspace.apply_to_forwarded(request.headers_mut())?;
                     }
-                    let status = match send(channel, request).await {
-                        Ok(response) => return Ok(response),
-                        Err(status) => status,
+                    let sent = if request.extensions().get::<Movable>().is_some() {
+                        send_until(self.frozen(&endpoint), channel, request).await
+                    } else {
+                        Some(send(channel, request).await)
+                    };
+                    let status = match sent {
+                        Some(Ok(response)) => return Ok(response),
+                        Some(Err(status)) => status,
+                        None => {
+                            connect_error = Some(frozen_error());
+                            tried.push(endpoint);
+                            continue;
+                        }
                     };
                     // Other failures may be caused by one caller's short deadline, so they do not eject the endpoint.
                     if classify(&status) == Verdict::NotProcessed {
@@ -152,6 +175,38 @@ impl Client {
         }
         // Prefer a server's rejection: one unreachable member does not explain why the others failed.
         Err(rejection.or(connect_error).unwrap_or_else(|| Status::unavailable("there is no request to send")))
+    }
+
+    /// The endpoints that are not in `tried`, best first. The first has been probed lately.
+    async fn candidates(&self, lane: &Lane, tried: &[Arc<Backend>]) -> Vec<Arc<Backend>> {
+        let monitor = self.monitor();
+        loop {
+            let mut candidates = self.transport.endpoints.candidates_from(lane.preferred, tried);
+            candidates.sort_by_cached_key(|endpoint| monitor.is_lagging(self.index_of(endpoint)));
+            match candidates.first() {
+                Some(first) if monitor.settle(self.index_of(first)).await => {}
+                Some(_) | None => return candidates,
+            }
+        }
+    }
+
+    fn frozen(&self, endpoint: &Arc<Backend>) -> BoxFuture<'static, ()> {
+        Box::pin(self.monitor().clone().frozen(self.index_of(endpoint)))
+    }
+
+    fn index_of(&self, endpoint: &Arc<Backend>) -> usize {
+        let position = self.transport.endpoints.iter().position(|known| Arc::ptr_eq(known, endpoint));
+        position.expect("requests are forwarded only to configured endpoints")
+    }
+
+    fn monitor(&self) -> &Monitor {
+        self.transport.monitor.get_or_init(|| {
+            let endpoints: Vec<_> = self.transport.endpoints.iter().cloned().collect();
+            Monitor::new(self.endpoints(), move |index| {
+                let endpoint = endpoints[index].clone();
+                Box::pin(async move { probe(&endpoint).await != Probed::Unreachable })
+            })
+        })
     }
 
     /// Runs `call` with this client's token, for the `token` header of a request that it
@@ -188,9 +243,6 @@ impl Client {
 
     /// Checks that each endpoint responds within this client's timeout, has a leader and is not a learner. Endpoints
     /// that fail are tried last for up to 10 s, or until they pass a probe.
-    ///
-    /// A proxy should call this periodically, because [`forward`](Client::forward) has no timeout and cannot detect a
-    /// hung server.
     pub async fn probe(&self) {
         self.probe_and_count().await;
     }
@@ -198,19 +250,8 @@ impl Client {
     /// Like [`probe`](Client::probe), and returns how many endpoints passed.
     pub async fn probe_and_count(&self) -> usize {
         let probes = self.transport.endpoints.iter().map(|endpoint| async move {
-            let ejection = match tokio::time::timeout(self.timeout, check_health(endpoint)).await {
-                Err(_) => PROBE_EJECTION,
-                Ok(Err(status)) if status.source().is_some() => PROBE_EJECTION,
-                Ok(Err(status)) if is_retryable_read(&status) => PROBE_EJECTION / 2,
-                Ok(Ok(ServingStatus::NotServing)) => PROBE_EJECTION / 2,
-                // etcd and earlier versions do not know the service, but check for a leader first.
-                Ok(_) => {
-                    endpoint.succeeded();
-                    return true;
-                }
-            };
-            endpoint.eject(ejection);
-            false
+            let probed = tokio::time::timeout(self.timeout, probe(endpoint)).await;
+            probed.inspect_err(|_| endpoint.eject(PROBE_EJECTION)) == Ok(Probed::Serving)
         });
         join_all(probes).await.into_iter().filter(|passed| *passed).count()
     }
@@ -248,10 +289,64 @@ impl Client {
     }
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Probed {
+    Serving,
+    /// It has responded, but has no leader or is a learner.
+    NotServing,
+    Unreachable,
+}
+
+/// Checks an endpoint, and ejects it unless it is serving.
+async fn probe(endpoint: &Backend) -> Probed {
+    let probed = match check_health(endpoint).await {
+        Err(status) if status.source().is_some() => Probed::Unreachable,
+        Err(status) if is_retryable_read(&status) => Probed::NotServing,
+        Ok(ServingStatus::NotServing) => Probed::NotServing,
+        // etcd and earlier versions do not know the service, but check for a leader first.
+        Ok(_) | Err(_) => Probed::Serving,
+    };
+    match probed {
+        Probed::Serving => endpoint.succeeded(),
+        Probed::NotServing => endpoint.eject(PROBE_EJECTION / 2),
+        Probed::Unreachable => endpoint.eject(PROBE_EJECTION),
+    }
+    probed
+}
+
 async fn check_health(endpoint: &Backend) -> Result<ServingStatus, Status> {
     let mut request = tonic::Request::new(HealthCheckRequest { service: VOTER_SERVICE.to_owned() });
     request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
     HealthClient::new(endpoint.open().ready().await?).check(request).await.map(|response| response.get_ref().status())
+}
+
+/// Like [`send`], but returns `None` if the server freezes before it responds. If it freezes later, the body fails.
+async fn send_until(
+    mut frozen: BoxFuture<'static, ()>,
+    channel: Channel,
+    request: Request<Body>,
+) -> Option<Result<Response<Body>, Status>> {
+    let sent = tokio::select! {
+        biased;
+        sent = send(channel, request) => sent,
+        () = &mut frozen => return None,
+    };
+    let until_frozen = |body: Body| {
+        let frames = stream::unfold((body, frozen.fuse()), |(mut body, mut frozen)| async move {
+            let frame = tokio::select! {
+                biased;
+                frame = body.frame() => frame?,
+                () = &mut frozen => Err(frozen_error()),
+            };
+            Some((frame, (body, frozen)))
+        });
+        Body::new(StreamBody::new(frames.fuse()))
+    };
+    Some(sent.map(|response| response.map(until_frozen)))
+}
+
+fn frozen_error() -> Status {
+    Status::unavailable("the member has stopped responding")
 }
 
 async fn send(mut channel: Channel, request: Request<Body>) -> Result<Response<Body>, Status> {

@@ -5,7 +5,7 @@
 use std::error::Error as _;
 use std::marker::PhantomData;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -26,6 +26,7 @@ use crate::codec::{self, Encoded, Verbatim, encode};
 use crate::connector::frozen;
 use crate::endpoints::{self, Backend, Endpoints, connect_any, prefer_leader};
 use crate::error::{Verdict, classify, is_retryable_read, is_tls_rejection, is_token_error};
+use crate::monitor::Monitor;
 use crate::placement::{Placement, PlacementLookup};
 use crate::selection::{Selection, UnsupportedEndpoints, is_unsupported};
 use crate::tls::Tls;
@@ -114,6 +115,8 @@ pub(crate) struct Transport {
     auth: Arc<Auth>,
     /// Held so that the tasks stop with the transport.
     pub(crate) lookups: JoinSet<()>,
+    /// Watches the configured endpoints, from the first forwarded request on.
+    pub(crate) monitor: OnceLock<Monitor>,
 }
 
 impl Transport {
@@ -128,7 +131,16 @@ impl Transport {
         let endpoints = Arc::new(Endpoints::new(list.collect::<Result<_, _>>()?)?);
         let auth = Arc::new(Auth::new(options.user.clone()));
         let options = Arc::new(options);
-        Ok(Transport { options, endpoints, keyspace, placement: None, tls, auth, lookups: JoinSet::new() })
+        Ok(Transport {
+            options,
+            endpoints,
+            keyspace,
+            placement: None,
+            tls,
+            auth,
+            lookups: JoinSet::new(),
+            monitor: OnceLock::new(),
+        })
     }
 
     /// Starts to prefer the replicas of a named keyspace, unless the options turn that off.
@@ -173,6 +185,7 @@ impl Transport {
             tls: self.tls.clone(),
             auth: self.auth.clone(),
             lookups: JoinSet::new(),
+            monitor: OnceLock::new(),
         }
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use quorate_client::{Client, Code, ConnectOptions, Error, Lane};
+use quorate_client::{Client, Code, ConnectOptions, Error, Lane, Movable};
 use quorate_proto::etcdserverpb::PutRequest;
 use tokio::io::{AsyncReadExt, DuplexStream};
 use tokio::time::{Instant, sleep};
@@ -100,6 +100,49 @@ async fn forwarded_requests_bypass_starting_servers() {
         let lane = Lane::default();
         let response = client.forward(&lane, || Some(http::Request::new(tonic::body::Body::empty()))).await;
         assert_eq!(response.unwrap().status(), 200);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_movable_request_leaves_a_frozen_server() {
+    for is_movable in [true, false] {
+        let dials = Arc::new(AtomicUsize::new(0));
+        let (freeze, frozen) = tokio::sync::watch::channel(None);
+        // Each server has one connection for its probes. The third is the lane's, and its server freezes.
+        let options = ConnectOptions::new().ping(Duration::from_hours(1), Duration::from_hours(1));
+        let options = options.dialer(move |endpoint| {
+            let (ours, theirs) = tokio::io::duplex(1 << 16);
+            let host = endpoint.host().unwrap().to_owned();
+            if dials.fetch_add(1, Relaxed) == 2 {
+                freeze.send_replace(Some(host));
+                tokio::spawn(hang(theirs));
+            } else {
+                let mut frozen = frozen.clone();
+                tokio::spawn(async move {
+                    let mut serving = std::pin::pin!(serve(theirs, usize::MAX));
+                    let freezes = async { frozen.wait_for(|frozen| frozen.as_ref() == Some(&host)).await.is_ok() };
+                    tokio::select! {
+                        () = &mut serving => {}
+                        _ = freezes => std::future::pending().await,
+                    }
+                });
+            }
+            async { Ok(ours) }
+        });
+        let client = Client::connect(["a", "b"], options).await.unwrap();
+        let lane = Lane::default();
+        let mut attempts = 0;
+        let forwarded = client.forward(&lane, || {
+            attempts += 1;
+            let mut request = http::Request::new(tonic::body::Body::empty());
+            if is_movable {
+                request.extensions_mut().insert(Movable);
+            }
+            Some(request)
+        });
+        let limit = Duration::from_secs(if is_movable { 3 } else { 600 });
+        let status = tokio::time::timeout(limit, forwarded).await.ok().map(|response| response.unwrap().status());
+        assert_eq!((status, attempts), if is_movable { (Some(http::StatusCode::OK), 2) } else { (None, 1) });
     }
 }
 

@@ -18,7 +18,7 @@ use http_body::Frame;
 use http_body_util::{Full, StreamBody};
 use parking_lot::Mutex;
 use prost::Message;
-use quorate_client::Lane;
+use quorate_client::{Lane, Movable};
 use quorate_core::Rejection;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
 use quorate_proto::etcdserverpb::{RangeRequest, TxnRequest};
@@ -70,6 +70,13 @@ fn forwarded_headers(headers: HeaderMap) -> HeaderMap {
     // Stops members from authenticating the caller as the common name in the proxy's certificate.
     headers.insert(GATEWAY_HEADER, HeaderValue::from_static("*/*"));
     headers
+}
+
+/// Whether a call should leave a frozen member. Clients resume their watches and renewals, but a snapshot would have to
+/// start over. A second login only issues a second token.
+fn is_movable(method: Method) -> bool {
+    let is_harmless_twice = !method.can_write() || method == Method::Authenticate;
+    is_harmless_twice && method != Method::Snapshot
 }
 
 struct Call {
@@ -124,6 +131,9 @@ impl Call {
         *request.method_mut() = http::Method::POST;
         *request.uri_mut() = Uri::from_static(self.method.path());
         *request.headers_mut() = self.headers.clone();
+        if is_movable(self.method) {
+            request.extensions_mut().insert(Movable);
+        }
         request
     }
 

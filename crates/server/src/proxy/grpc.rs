@@ -29,7 +29,7 @@ use tokio_util::task::TaskTracker;
 /// The cluster counts as unhealthy if it does not respond within this time, as in etcd.
 pub(super) const HEALTH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Delay between health probes of the members.
+/// Delay between comparisons of the synced endpoints with the configured ones.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// State shared by all tasks of a running proxy.
@@ -84,8 +84,6 @@ impl GrpcProxy {
             options: self,
             limits,
         });
-        // A stream cannot be retried on another member, so the first one must already avoid learners.
-        proxy.choose_members().await;
         proxy.start_tasks(listeners);
         tracing::info!(address = proxy.options.listen_addr, endpoints = endpoints.join(","), "started gRPC proxy");
         systemd::ready();
@@ -154,7 +152,7 @@ impl Proxy {
         self.members.lock().clone()
     }
 
-    /// Detects hung or partitioned members, since a client behind the proxy cannot fail over by itself.
+    /// Notices when the URLs in the member list stop or start to work from here.
     async fn probe_members(&self) -> Infallible {
         loop {
             sleep(PROBE_INTERVAL).await;
@@ -165,11 +163,9 @@ impl Proxy {
     /// Probes the endpoints, and uses the synced ones if any of them serves. Members may advertise URLs that are
     /// unreachable from here, so the configured ones are the fallback. If neither serve, nothing changes.
     pub async fn choose_members(&self) {
-        let synced = self.synced.lock().clone();
+        let Some(synced) = self.synced.lock().clone() else { return };
         let is_serving = async |client: &Client| client.with_timeout(HEALTH_TIMEOUT).probe_and_count().await > 0;
-        if let Some(synced) = synced
-            && is_serving(&synced).await
-        {
+        if is_serving(&synced).await {
             if self.switch_to(&synced) {
                 tracing::info!(endpoints = synced.endpoints().join(","), "updated endpoints from the member list");
             }

@@ -2,7 +2,7 @@
 //! They correspond to `etcd gateway` and `etcd grpc-proxy` and take the same options.
 //!
 //! Neither runs a node or stores data. A client can do through a proxy only what its own credentials allow, and a
-//! request that a member may have started to execute is never resent.
+//! write that a member may have started to execute is never resent. Both leave a member that has frozen.
 //!
 //! [`ConsoleProxy`] is different: it lends its own credentials to the browser of the user who started it.
 

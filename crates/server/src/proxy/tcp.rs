@@ -1,5 +1,7 @@
 //! The TCP gateway, which forwards connections to members in round-robin order. It only copies bytes, so TLS runs end
 //! to end between client and member.
+//!
+//! It closes the connections of a frozen member, so that their clients connect again and reach another.
 
 use super::{Accepted, BoundedListener, LISTEN_ADDRESS, member_endpoint};
 use crate::config::duration_option;
@@ -8,6 +10,7 @@ use crate::os::systemd;
 use crate::telemetry::log;
 use crate::transport::listener::configure_socket;
 use parking_lot::Mutex;
+use quorate_client::Monitor;
 use quorate_endpoint::{Endpoint, ParseError, Patience, Stream};
 use quorate_tls::{ClientOptions, Trust};
 use std::io;
@@ -16,7 +19,10 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
+use tokio_util::io::InspectReader;
 
 /// Timeout for connecting to a member. It is short because the client's own dial timeout is already running.
 const DIAL_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -127,7 +133,8 @@ async fn verified(
 /// The members that connections are balanced across.
 struct Members {
     patience: Patience,
-    list: Vec<Member>,
+    list: Arc<[Member]>,
+    monitor: Monitor,
     next_index: AtomicUsize,
     retry_delay: Duration,
 }
@@ -136,18 +143,50 @@ struct Member {
     endpoint: Endpoint,
     /// When the last dial failed, or `None` if it succeeded.
     failed: Mutex<Option<Instant>>,
+    /// Notified when the member sends something to a client.
+    heard: Notify,
+}
+
+impl Member {
+    /// Returns whether the member's process runs. Its traffic shows that, and so spares a busy member the check.
+    async fn check(&self) -> bool {
+        tokio::select! {
+            biased;
+            () = self.heard.notified() => true,
+            outcome = self.hang_up() => outcome.is_ok(),
+        }
+    }
+
+    /// The kernel accepts a connection for a frozen process, but only the process can close it. This needs neither
+    /// credentials nor the knowledge whether the member uses TLS.
+    async fn hang_up(&self) -> io::Result<()> {
+        let mut stream = self.endpoint.dial(None, configure_socket).await?;
+        stream.shutdown().await?;
+        stream.read(&mut [0]).await.map(drop)
+    }
 }
 
 impl Members {
     fn new(endpoints: Vec<Endpoint>, retry_delay: Duration) -> Self {
-        let list = endpoints.into_iter().map(|endpoint| Member { endpoint, failed: Mutex::default() }).collect();
-        Self { list, next_index: AtomicUsize::new(0), retry_delay, patience: Patience::default() }
+        let names = endpoints.iter().map(Endpoint::address).collect();
+        let member = |endpoint| Member { endpoint, failed: Mutex::default(), heard: Notify::new() };
+        let list: Arc<[Member]> = endpoints.into_iter().map(member).collect();
+        let checked = list.clone();
+        let monitor = Monitor::new(names, move |index| {
+            let list = checked.clone();
+            Box::pin(async move { list[index].check().await })
+        });
+        Self { list, monitor, next_index: AtomicUsize::new(0), retry_delay, patience: Patience::default() }
     }
 
-    /// All members, in the order in which the next connection tries them. Recently failed ones come last.
-    fn dial_order(&self) -> Vec<&Member> {
-        let is_healthy = |member: &&Member| member.failed.lock().is_none_or(|when| when.elapsed() >= self.retry_delay);
-        let (mut healthy, failed): (Vec<_>, Vec<_>) = self.list.iter().partition(is_healthy);
+    /// The indexes of all members, in the order in which the next connection tries them. Those that lag or have
+    /// recently failed come last.
+    fn dial_order(&self) -> Vec<usize> {
+        let is_healthy = |index: &usize| {
+            let has_failed = self.list[*index].failed.lock().is_some_and(|when| when.elapsed() < self.retry_delay);
+            !has_failed && !self.monitor.is_lagging(*index)
+        };
+        let (mut healthy, failed): (Vec<_>, Vec<_>) = (0..self.list.len()).partition(is_healthy);
         let first = self.next_index.fetch_add(1, Relaxed) % healthy.len().max(1);
         healthy.rotate_left(first);
         [healthy, failed].concat()
@@ -161,16 +200,28 @@ impl Members {
 
     /// Forwards one connection to the first reachable member.
     async fn forward(self: Arc<Self>, mut client: Accepted) {
-        for Member { endpoint, failed } in self.dial_order() {
+        let mut order = self.dial_order();
+        while let Some(&first) = order.first()
+            && self.monitor.settle(first).await
+            && self.monitor.is_lagging(first)
+        {
+            order = self.dial_order();
+        }
+        for index in order {
+            let Member { endpoint, failed, heard } = &self.list[index];
             let address = endpoint.address();
             let dialled = self.dial(endpoint.clone()).await;
             let had_failed = std::mem::replace(&mut *failed.lock(), dialled.is_err().then(Instant::now)).is_some();
             match dialled {
-                Ok(mut member) => {
+                Ok(member) => {
                     if had_failed {
                         tracing::info!(address, "member is reachable again");
                     }
-                    let outcome = tokio::io::copy_bidirectional(&mut client.stream, &mut member).await;
+                    let mut member = InspectReader::new(member, |_: &[u8]| heard.notify_one());
+                    let outcome = tokio::select! {
+                        outcome = tokio::io::copy_bidirectional(&mut client.stream, &mut member) => outcome,
+                        () = self.monitor.clone().frozen(index) => Err(io::Error::other("the member is frozen")),
+                    };
                     return tracing::debug!(from = %client.from, address, ?outcome, "connection closed");
                 }
                 Err(_) if had_failed => {}
@@ -184,15 +235,15 @@ impl Members {
 mod tests {
     use super::*;
 
-    #[test]
-    fn round_robin_tries_recently_failed_members_last() {
+    #[tokio::test]
+    async fn round_robin_tries_recently_failed_members_last() {
         for (retry_delay, expected) in
             [(Duration::from_secs(60), ["acb", "cab", "acb"]), (Duration::ZERO, ["abc", "bca", "cab"])]
         {
             let members = Members::new(["a", "b", "c"].map(|host| member_endpoint(host).unwrap()).into(), retry_delay);
             *members.list[1].failed.lock() = Some(Instant::now());
-            let order =
-                |()| members.dial_order().iter().map(|member| member.endpoint.host().unwrap()).collect::<String>();
+            let host = |index: usize| members.list[index].endpoint.host().unwrap();
+            let order = |()| members.dial_order().into_iter().map(host).collect::<String>();
             assert_eq!([(); 3].map(order), expected);
         }
     }

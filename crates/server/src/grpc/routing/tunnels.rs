@@ -196,6 +196,9 @@ async fn dial(node: &Node, member: MemberId) -> Result<Sender, Box<dyn Error + S
         .keep_alive_timeout(PING_TIMEOUT)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        // Responses that cross a cancellation count as errors. At hyper's limit, one client's canceled calls would close
+        // the connection that all clients share.
+        .max_local_error_reset_streams(None)
         // No call is sent until the member's settings arrive. One that is still starting closes the tunnel instead.
         .initial_max_send_streams(0);
     let (sender, connection) = builder.handshake(stream).await?;
