@@ -76,7 +76,7 @@ async fn renewals_work_in_a_mixed_version_cluster() {
         renew_behind_backlog(&client, backlog).await;
         // On a busy machine, the leader may find its disk slow and hand over.
         let is_promoted = cluster.wait_leader().await == follower;
-        assert!(!is_promoted || cluster.log(leader).contains("the WAL disk is much slower"), "the follower took over");
+        assert!(!is_promoted || cluster.log(leader).contains("WAL disk is much slower"), "the follower took over");
     }
 }
 

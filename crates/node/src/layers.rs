@@ -15,6 +15,7 @@ const FOLDERS: &[&str] = &[
     "keyspace",
     "raft",
     "peer",
+    "condition",
     "timeline",
     "data_dir",
     "env",

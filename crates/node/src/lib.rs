@@ -36,6 +36,7 @@
 mod api;
 mod cluster;
 mod common;
+mod condition;
 mod data_dir;
 pub mod env;
 mod fleet;

@@ -79,7 +79,7 @@ pub struct Request {
     pub wal_position: u64,
     #[prost(
         oneof = "request::Kind",
-        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 24, 25, 26"
+        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 24, 25, 26, 27, 28"
     )]
     pub kind: ::core::option::Option<request::Kind>,
 }
@@ -135,6 +135,10 @@ pub mod request {
         /// An encoded quorate.fleet.v1.RecoveryRequest.
         #[prost(bytes, tag = "26")]
         Recovery(::prost::bytes::Bytes),
+        #[prost(message, tag = "27")]
+        Probe(super::Probe),
+        #[prost(message, tag = "28")]
+        LeaderCheck(super::LeaderCheck),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -149,7 +153,7 @@ pub struct Response {
     pub cannot_dial_back: bool,
     #[prost(
         oneof = "response::Kind",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 21, 22, 23"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 21, 22, 23, 25, 26"
     )]
     pub kind: ::core::option::Option<response::Kind>,
 }
@@ -202,6 +206,10 @@ pub mod response {
         /// An encoded quorate.fleet.v1.RecoveryResponse.
         #[prost(bytes, tag = "23")]
         Recovery(::prost::bytes::Bytes),
+        #[prost(message, tag = "25")]
+        Condition(super::MemberCondition),
+        #[prost(message, tag = "26")]
+        LeaderCheck(super::LeaderCheckReply),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -684,6 +692,75 @@ pub struct LeaderDurable {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaderDurableReply {}
+/// Asks for a member's condition, and measures the link to it. Version 0.4.0 responds with a Failure.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Probe {
+    /// The sender.
+    #[prost(uint64, tag = "1")]
+    pub member_id: u64,
+    /// Makes the request larger than one packet.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub padding: ::prost::bytes::Bytes,
+}
+/// What is common to a member's replicas. It must fit in one small packet.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct MemberCondition {
+    /// None of its replicas should be given calls or the leadership.
+    #[prost(bool, tag = "1")]
+    pub is_unfit: bool,
+    /// The keyspaces of which that is true, if it is not true of all.
+    #[prost(uint32, repeated, tag = "2")]
+    pub unfit_keyspace_ids: ::prost::alloc::vec::Vec<u32>,
+    /// A fault has made it give up a leadership lately.
+    #[prost(bool, tag = "3")]
+    pub is_demoted: bool,
+    /// The longest of its latest WAL writes, and the time since the last one.
+    #[prost(uint64, tag = "4")]
+    pub sync_micros: u64,
+    #[prost(uint64, tag = "5")]
+    pub sync_age_micros: u64,
+    /// How long its tasks wait for a processor.
+    #[prost(uint64, tag = "6")]
+    pub scheduling_micros: u64,
+    /// Its links to the default keyspace's voters and to the sender of the probe.
+    #[prost(message, repeated, tag = "7")]
+    pub links: ::prost::alloc::vec::Vec<LinkCondition>,
+}
+/// What one member has measured of its connections to another.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LinkCondition {
+    #[prost(uint64, tag = "1")]
+    pub member_id: u64,
+    #[prost(enumeration = "LinkState", tag = "2")]
+    pub state: i32,
+    /// A slow one and the fastest of the latest round trips.
+    #[prost(uint64, tag = "3")]
+    pub slow_micros: u64,
+    #[prost(uint64, tag = "4")]
+    pub fastest_micros: u64,
+    /// The fastest round trip of the last half hour or more.
+    #[prost(uint64, tag = "5")]
+    pub usual_micros: u64,
+}
+/// Asks a voter whether it too has seen the leader's process end.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LeaderCheck {
+    #[prost(uint64, tag = "1")]
+    pub leader_id: u64,
+    #[prost(uint64, tag = "2")]
+    pub term: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LeaderCheckReply {
+    /// The responder follows that leader, whose connections were closed and whose port refuses new ones.
+    #[prost(bool, tag = "1")]
+    pub is_gone: bool,
+    #[prost(message, optional, tag = "2")]
+    pub last_log_id: ::core::option::Option<LogId>,
+    /// The responder lets the others win an election.
+    #[prost(bool, tag = "3")]
+    pub yields: bool,
+}
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum Refusal {
@@ -723,6 +800,41 @@ impl Refusal {
             "WIPED" => Some(Self::Wiped),
             "NOT_ME" => Some(Self::NotMe),
             "VERSION" => Some(Self::Version),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum LinkState {
+    Up = 0,
+    /// The other member does not respond.
+    Down = 1,
+    /// It responds to small requests only.
+    DropsLargePackets = 2,
+    /// It responds, but cannot connect to this member.
+    OneWay = 3,
+}
+impl LinkState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Up => "UP",
+            Self::Down => "DOWN",
+            Self::DropsLargePackets => "DROPS_LARGE_PACKETS",
+            Self::OneWay => "ONE_WAY",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "UP" => Some(Self::Up),
+            "DOWN" => Some(Self::Down),
+            "DROPS_LARGE_PACKETS" => Some(Self::DropsLargePackets),
+            "ONE_WAY" => Some(Self::OneWay),
             _ => None,
         }
     }

@@ -5,6 +5,12 @@ use crate::quorate_v1::{KeyspaceStatus, ReplicaStatus};
 /// How the error begins with which a member refuses clients because its cluster has started empty in place of another.
 pub const REPLACES_LOST_CLUSTER: &str = "quorate: this cluster is empty, and its backup holds an earlier one";
 
+/// How a member's error begins if the others serve and lead in its place. The reason follows.
+pub const UNFIT: &str = "unfit: ";
+
+/// How a leader's error ends if no write succeeds.
+pub const NOT_COMMITTING: &str = "it is the leader, but cannot commit or apply its entries";
+
 macro_rules! spelled {
     ($(#[$doc:meta])* $name:ident { $($variant:ident = $text:literal,)* }) => {
         $(#[$doc])*

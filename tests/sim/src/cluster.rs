@@ -36,7 +36,7 @@ impl Cluster {
             let _ = tracing_subscriber::fmt().with_env_filter(filter).without_time().with_test_writer().try_init();
         }
         quorate_node::env::seed_thread(Some(seed));
-        let link = Link { blocked: false, delay_ms: (LINK_DELAY_MS, LINK_DELAY_MS), loss: 0, set_up: Duration::ZERO };
+        let link = Link::with_delay((LINK_DELAY_MS, LINK_DELAY_MS));
         let network = Network::new(size, &link, Random::new(seed));
         let handles: MachineHandles = Arc::new((0..size).map(|_| Arc::default()).collect());
         let peers: Vec<_> = (0..size).map(|index| (format!("m{index}"), format!("http://m{index}:2380"))).collect();

@@ -19,6 +19,7 @@ pub const REQUIRED: &[&str] = &[
     "quiescence",
     "leadership transfer",
     "handover by a slow leader",
+    "takeover from a leader that is gone",
     INCOMING_SNAPSHOT,
     "rollback",
     "recovery from the archive",

@@ -39,6 +39,30 @@ pub struct Link {
     pub loss: u64,
     /// Added to each new connection, as by a slow name server. Established ones are not affected.
     pub set_up: Duration,
+    /// A larger write is not delivered while this is set, and holds up all that follows it on its connection.
+    pub packet_bytes_max: Option<usize>,
+    /// Whether a firewall suspends the connections that were opened in this direction. The others still work.
+    pub blocks_port: bool,
+}
+
+impl Link {
+    /// A link without faults.
+    pub fn with_delay(delay_ms: (u64, u64)) -> Self {
+        Self { blocked: false, delay_ms, loss: 0, set_up: Duration::ZERO, packet_bytes_max: None, blocks_port: false }
+    }
+}
+
+/// What can be wrong with the links of one machine, short of a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LinkFault {
+    /// As on a path whose MTU is smaller than its ends believe.
+    DropsLargePackets,
+    /// A fifth of the packets is lost.
+    Lossy,
+    /// A round trip takes 200 ms.
+    Distant,
+    /// The machine can connect to the others, but they cannot connect to it.
+    BlockedPort,
 }
 
 /// The network shared by all machines.
@@ -51,6 +75,8 @@ struct Inner {
     links: Vec<Vec<Link>>,
     /// Maps `host:port` to the listening machine and its accept queue.
     listeners: BTreeMap<String, (usize, mpsc::UnboundedSender<Accepted>)>,
+    /// The machine that last listened on each address. It can refuse a connection only if it can be reached.
+    hosts: BTreeMap<String, usize>,
     /// What any name resolves to, for each machine.
     dns: Vec<Vec<SocketAddr>>,
     pipes: Vec<Weak<Mutex<Pipe>>>,
@@ -63,6 +89,8 @@ struct Inner {
 struct Pipe {
     from: usize,
     to: usize,
+    /// Whether `from` has opened the connection.
+    is_from_dialer: bool,
     /// Chunks in flight, each with its arrival time in world time.
     queue: VecDeque<(Duration, Vec<u8>)>,
     bytes: usize,
@@ -85,11 +113,11 @@ impl Network {
     /// Connects `machines` machines, with every link initially set to `link`.
     pub fn new(machines: usize, link: &Link, random: Random) -> Network {
         let links = vec![vec![link.clone(); machines]; machines];
-        let listeners = BTreeMap::new();
+        let (listeners, hosts) = Default::default();
         let pipes = Vec::new();
         let wire = TraceHash::default();
         let dns = vec![Vec::new(); machines];
-        Network { inner: Arc::new(Mutex::new(Inner { links, listeners, dns, pipes, random, splits: 0, wire })) }
+        Network { inner: Arc::new(Mutex::new(Inner { links, listeners, hosts, dns, pipes, random, splits: 0, wire })) }
     }
 
     /// Sets the probability of a partial write, as on a socket with a nearly full buffer. Messages then arrive in
@@ -113,14 +141,46 @@ impl Network {
         let mut inner = self.inner.lock();
         change(&mut inner.links[from][to]);
         inner.each_pipe(|pipe| {
-            if (pipe.from, pipe.to) == (from, to) {
+            if (pipe.from, pipe.to) == (from, to) || (pipe.from, pipe.to) == (to, from) {
                 pipe.wake();
             }
         });
     }
 
+    /// Impairs the links between `machine` and `other`.
+    pub fn impair(&self, machine: usize, other: usize, fault: LinkFault) {
+        for (from, to) in [(machine, other), (other, machine)] {
+            self.set_link(from, to, |link| match fault {
+                LinkFault::DropsLargePackets => link.packet_bytes_max = Some(1400),
+                LinkFault::Lossy => link.loss = 200,
+                LinkFault::Distant => link.delay_ms = (100, 100),
+                LinkFault::BlockedPort => link.blocks_port |= to == machine,
+            });
+        }
+    }
+
+    /// Makes the links between two machines like `healthy` again, but leaves a partition in place.
+    pub fn repair(&self, one: usize, other: usize, healthy: &Link) {
+        for (from, to) in [(one, other), (other, one)] {
+            self.set_link(from, to, |link| *link = Link { blocked: link.blocked, ..healthy.clone() });
+        }
+    }
+
     pub fn is_blocked(&self, from: usize, to: usize) -> bool {
         self.inner.lock().links[from][to].blocked
+    }
+
+    fn is_port_blocked(&self, from: usize, to: usize) -> bool {
+        self.inner.lock().links[from][to].blocks_port
+    }
+
+    /// Whether a fault keeps the pipe's next chunk from arriving.
+    fn holds_up(&self, pipe: &Pipe) -> bool {
+        let links = &self.inner.lock().links;
+        let link = &links[pipe.from][pipe.to];
+        let dialed = if pipe.is_from_dialer { link } else { &links[pipe.to][pipe.from] };
+        let is_too_large = pipe.queue.front().zip(link.packet_bytes_max).is_some_and(|(next, max)| next.1.len() > max);
+        link.blocked || dialed.blocks_port || is_too_large
     }
 
     /// Draws a delay for a message from `from` to `to`.
@@ -172,6 +232,7 @@ impl Network {
         if inner.listeners.get(&address).is_some_and(|(_, sender)| !sender.is_closed()) {
             return Err(io::ErrorKind::AddrInUse.into());
         }
+        inner.hosts.insert(address.clone(), machine);
         inner.listeners.insert(address, (machine, sender));
         Ok(receiver)
     }
@@ -187,12 +248,12 @@ impl Network {
         peer_clock: impl Fn(usize) -> Option<Arc<MachineClock>>,
         address: String,
     ) -> io::Result<Box<dyn ByteStream>> {
-        let owner = self.inner.lock().listeners.get(&address).map(|(owner, _)| *owner);
-        let remote = owner.unwrap_or(machine);
+        let remote = self.inner.lock().hosts.get(&address).copied().unwrap_or(machine);
         let set_up = self.inner.lock().links[machine][remote].set_up;
         let delay = set_up + self.delay(machine, remote) + self.delay(remote, machine);
         tokio::time::sleep(clock.local(delay)).await;
-        if self.is_blocked(machine, remote) || self.is_blocked(remote, machine) {
+        if self.is_blocked(machine, remote) || self.is_blocked(remote, machine) || self.is_port_blocked(machine, remote)
+        {
             tokio::time::sleep(CONNECT_TIMEOUT).await;
             return Err(io::ErrorKind::TimedOut.into());
         }
@@ -201,8 +262,8 @@ impl Network {
             return Err(io::ErrorKind::ConnectionRefused.into());
         };
         let Some(peer_clock) = peer_clock(owner) else { return Err(io::ErrorKind::ConnectionRefused.into()) };
-        let out = inner.pipe(machine, owner);
-        let back = inner.pipe(owner, machine);
+        let out = inner.pipe(machine, owner, true);
+        let back = inner.pipe(owner, machine, false);
         drop(inner);
         let near = Stream::new(self.clone(), clock, back.clone(), out.clone());
         let far = Stream::new(self.clone(), peer_clock, out, back);
@@ -218,10 +279,11 @@ impl Network {
 }
 
 impl Inner {
-    fn pipe(&mut self, from: usize, to: usize) -> Arc<Mutex<Pipe>> {
+    fn pipe(&mut self, from: usize, to: usize, is_from_dialer: bool) -> Arc<Mutex<Pipe>> {
         let pipe = Arc::new(Mutex::new(Pipe {
             from,
             to,
+            is_from_dialer,
             queue: VecDeque::new(),
             bytes: 0,
             last_arrival: Duration::ZERO,
@@ -290,7 +352,7 @@ impl AsyncRead for Stream {
                 let now = self.clock.world_now();
                 match pipe.queue.front().map(|(arrival, _)| *arrival) {
                     None if pipe.closed => return Poll::Ready(Ok(())),
-                    Some(arrival) if arrival <= now && !self.network.is_blocked(pipe.from, pipe.to) => {
+                    Some(arrival) if arrival <= now && !self.network.holds_up(&pipe) => {
                         take(&mut pipe, buf);
                         return Poll::Ready(Ok(()));
                     }

@@ -5,7 +5,7 @@
 //!
 //! The labels passed to `Random::fork` are part of the seed. Changing one changes every history.
 
-use crate::network::Link;
+use crate::network::{Link, LinkFault};
 use crate::random::Random;
 use std::time::Duration;
 
@@ -155,6 +155,15 @@ pub enum Fault {
         machine: usize,
         /// Maximum sync latency, in milliseconds.
         delay_ms: u64,
+        /// Duration of the fault.
+        length: Duration,
+    },
+    /// Temporarily impairs a machine's links to all other members.
+    SickLinks {
+        /// Machine index.
+        machine: usize,
+        /// What is wrong with them.
+        kind: LinkFault,
         /// Duration of the fault.
         length: Duration,
     },
@@ -500,12 +509,8 @@ impl Plan {
         let mut random = root.fork("plan");
         let members = *random.pick(sizes);
         let length = Duration::from_secs(random.between(8, seconds_max));
-        let link = Link {
-            blocked: false,
-            delay_ms: *random.pick(&[(1, 2), (1, 5), (1, 20), (5, 50)]),
-            loss: *random.pick(&[0, 0, 0, 5, 30]),
-            set_up: Duration::ZERO,
-        };
+        let delay_ms = *random.pick(&[(1, 2), (1, 5), (1, 20), (5, 50)]);
+        let link = Link { loss: *random.pick(&[0, 0, 0, 5, 30]), ..Link::with_delay(delay_ms) };
         let mut extra = root.fork("more load");
         let mut some = |max: u64| if extra.chance(400) { extra.between(1, max) as usize } else { 0 };
         let mut latest = root.fork("latest load");
@@ -543,6 +548,7 @@ impl Plan {
         let (mut faults, drifts) = draw_faults(&mut root.fork("faults"), targets, machines, length);
         faults.extend(draw_rare_faults(&mut root.fork("more faults"), members, learners, length));
         faults.extend(draw_targeted_faults(&mut root.fork("aimed faults"), targets, length));
+        faults.extend(draw_sick_members(&mut root.fork("sick members"), targets, length));
         let self_rebuild = members > 2 && (has_autopilot || root.fork("rebuild").chance(400));
         let mut divergent_member = root.fork("altered");
         let divergent_member = divergent_member.chance(250).then(|| divergent_member.below(members as u64) as usize);
@@ -710,6 +716,20 @@ fn draw_targeted_faults(random: &mut Random, members: usize, length: Duration) -
             // Most useful while all members are waiting for their disks.
             5 => Fault::PowerCutAll { down: random.millis(0, 500), seed: random.number() },
             _ => return None,
+        })
+    })
+}
+
+/// Faults of one member that heartbeats do not reveal, long enough for it to find itself unfit.
+fn draw_sick_members(random: &mut Random, members: usize, length: Duration) -> Vec<(Duration, Fault)> {
+    const LINK_FAULTS: [LinkFault; 4] =
+        [LinkFault::DropsLargePackets, LinkFault::Lossy, LinkFault::Distant, LinkFault::BlockedPort];
+    let family = FaultFamily { kinds: LINK_FAULTS.len() as u64 + 1, chance: 100, max: 2 };
+    draw_family(random, family, members, length, |random, kind, machine| {
+        let length = random.millis(3000, 12_000);
+        (members > 2).then(|| match LINK_FAULTS.get(kind as usize) {
+            Some(kind) => Fault::SickLinks { machine, kind: *kind, length },
+            None => Fault::SlowDisk { machine, delay_ms: 3000, length },
         })
     })
 }

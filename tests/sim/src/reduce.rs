@@ -112,6 +112,7 @@ impl Fault {
             | Fault::MisdirectedWrite { machine, .. }
             | Fault::Corruption { machine, .. }
             | Fault::SlowDisk { machine, .. }
+            | Fault::SickLinks { machine, .. }
             | Fault::SlowClients { machine, .. }
             | Fault::CrashLoop { machine, .. }
             | Fault::CrashInCompaction { machine }

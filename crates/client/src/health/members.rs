@@ -3,7 +3,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use quorate_proto::quorate_v1::{CertificateExpiry, MemberReportResponse};
-use quorate_proto::state::{RECEIVING_SNAPSHOT, SHUTTING_DOWN};
+use quorate_proto::state::{NOT_COMMITTING, RECEIVING_SNAPSHOT, SHUTTING_DOWN, UNFIT};
 
 use super::evaluate::Evaluator;
 use super::recovery::is_split_brain;
@@ -48,20 +48,27 @@ impl Evaluator<'_> {
                 self.flag(Severity::Warning, Check::Member, member.label(), format!("is down: {reason}"), remedy);
             }
             Liveness::Up => {
+                let is_unfit = member.errors.iter().any(|error| error.starts_with(UNFIT));
                 // Without a quorum every member reports the same error. A split brain has its own finding.
                 if !member.errors.is_empty()
                     && !member.errors.iter().any(|error| is_split_brain(error))
-                    && self.observation.quorum_error.is_none()
+                    && (self.observation.quorum_error.is_none() || is_unfit)
                 {
                     let problem = format!("reports: {}", member.errors.join(", "));
                     let remedy = if member.errors.iter().any(|error| error == RECEIVING_SNAPSHOT) {
                         "Wait until it has caught up. Restarting it or the leader begins the transfer again"
                     } else if member.errors.iter().any(|error| error == SHUTTING_DOWN) {
                         "Stop no other member until it is back or has been removed"
+                    } else if is_unfit {
+                        "Repair its disk or its network. The other members serve and lead in its place until then"
                     } else {
                         "Check its log and its connection to the leader"
                     };
-                    self.flag(Severity::Warning, Check::Member, member.label(), problem, remedy);
+                    // Reads may still succeed, so the check of the quorum does not notice this.
+                    let stops_writes = member.errors.iter().any(|error| error.ends_with(NOT_COMMITTING));
+                    let severity =
+                        if stops_writes && member.is_leader { Severity::Critical } else { Severity::Warning };
+                    self.flag(severity, Check::Member, member.label(), problem, remedy);
                 }
                 self.lag(member);
             }

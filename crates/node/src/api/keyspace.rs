@@ -188,7 +188,7 @@ impl Keyspace {
 
     /// This member's replica of the keyspace `id`, if it serves writes and linearizable reads.
     pub(super) fn find_serving(running: &Arc<Running>, id: KeyspaceId, caller: Caller) -> Option<LocalKeyspace> {
-        let replica = running.fleet.replicas.serving(id).filter(|replica| !replica.group.is_relieved())?;
+        let replica = running.fleet.replicas.serving(id).filter(|replica| replica.group.is_fit())?;
         Some(LocalKeyspace { running: running.clone(), replica, caller }).filter(|it| it.check_serves_data().is_ok())
     }
 

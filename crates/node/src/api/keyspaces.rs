@@ -254,7 +254,7 @@ impl Node {
     /// The members that execute the calls of this handle's keyspace, if they do so because its disk is full or hangs.
     #[doc(hidden)]
     pub fn relieved_by(&self) -> Option<Vec<MemberId>> {
-        if !self.group().is_relieved() || self.rejects_as_learner() {
+        if self.group().is_fit() || self.rejects_as_learner() {
             return None;
         }
         let mut members = self.fleet().catalog.holders(self.group().state.keyspace_id).ok()??;
@@ -379,7 +379,7 @@ impl Node {
         self.default.replica.can_serve()
     }
 
-    /// Whether this handle's replica has long had no leader or applied nothing, or is relieved because of a full disk.
+    /// Whether this handle's replica has long had no leader or applied nothing, or is unfit because of a full disk.
     #[doc(hidden)]
     pub fn is_stalled(&self) -> bool {
         self.group().stall().is_some()

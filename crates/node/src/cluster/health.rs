@@ -5,14 +5,14 @@ use crate::common::config::Config;
 use crate::common::error::Error;
 use crate::common::version::API_VERSION;
 use crate::keyspace::{Group, Stall};
-use crate::peer::PeerError;
+use crate::peer::{PeerError, Peers, await_response};
 use bytes::Bytes;
 use futures::future::join_all;
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
 use quorate_core::{AlarmKind, LogIndex, MemberId, Revision, Term};
 use quorate_proto::peer as pb;
-use quorate_proto::state::{RECEIVING_SNAPSHOT, SHUTTING_DOWN};
+use quorate_proto::state::{RECEIVING_SNAPSHOT, SHUTTING_DOWN, UNFIT};
 use std::sync::OnceLock;
 use std::time::Duration;
 
@@ -98,8 +98,12 @@ pub(crate) fn local(group: &Group, config: &Config) -> pb::MemberStatus {
     if !has_leader {
         errors.push(Error::NoLeader.to_string());
     }
-    if let Some(stall) = group.stall().filter(|stall| *stall != Stall::NoLeader) {
+    let stall = group.stall();
+    if let Some(stall) = stall.filter(|stall| *stall != Stall::NoLeader) {
         errors.push(format!("stalled: {stall}"));
+    }
+    if let Some(fault) = group.condition().fault.filter(|_| stall != Some(Stall::DiskFull)) {
+        errors.push(format!("{UNFIT}{fault}"));
     }
     if let Some(failure) = group.state.failure() {
         errors.push(failure.to_string());
@@ -157,8 +161,10 @@ pub(crate) async fn query_all(
         let status = if member.id == me {
             Ok(local(group, config))
         } else {
-            let request = PeerRequest::Status(request);
-            match group.peers().call(member.id, group.state.keyspace_id.into(), request, TIMEOUT).await {
+            // A plain status is small. If it waited behind this member's entries, healthy peers would seem to be down.
+            let send = if request.with_report || request.with_activity { Peers::send } else { Peers::send_heartbeat };
+            let response = send(group.peers(), member.id, group.state.keyspace_id.into(), PeerRequest::Status(request));
+            match await_response(response, TIMEOUT).await {
                 Ok(PeerResponse::Status(status)) => Ok(status),
                 Ok(_) => Err(QueryError::UnexpectedResponse),
                 Err(error) => Err(QueryError::Peer(error)),

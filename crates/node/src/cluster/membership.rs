@@ -6,9 +6,11 @@
 use crate::cluster::Member;
 use crate::cluster::catalog::Catalog;
 use crate::cluster::catch_up::may_vote;
+use crate::cluster::successor::find_successor;
 use crate::common::config::Config;
 use crate::common::error::Error;
 use crate::common::settings::Settings;
+use crate::condition::Suitability;
 use crate::env::in_real_time;
 use crate::keyspace::Group;
 use crate::raft::{MemberNode, ProposeError, RaftMember, stamp_body};
@@ -21,7 +23,6 @@ use quorate_proto::peer as pb;
 use quorate_proto::quorum::{Loss, Vote, Votes};
 use quorate_proto::state::SHUTTING_DOWN;
 use quorate_storage::Store;
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -187,25 +188,6 @@ async fn add(group: &Group, config: &Config, mut add: pb::MemberAdd) -> Result<O
     Ok(index.map(|index| ChangeOutcome { added: Some(id), index }))
 }
 
-/// The voter best suited to take over leadership from this member. The voters come from the log, because a leader with
-/// a backlog has not applied the current membership.
-pub(crate) fn transferee(group: &Group, config: &Config) -> Option<MemberId> {
-    let me = group.state.member;
-    let voters = group.raft.voters_in_log().into_iter().filter(|id| *id != me);
-    most_up_to_date(voters, me, &group.raft.matching(), active(group, config))
-}
-
-/// Prefers active voters, then the longest log. Ties go to the next id after `me`, wrapping around, so that leadership
-/// visits every voter if each transferee passes it on.
-fn most_up_to_date(
-    voters: impl Iterator<Item = MemberId>,
-    me: MemberId,
-    matching: &BTreeMap<MemberId, u64>,
-    is_active: impl Fn(MemberId) -> bool,
-) -> Option<MemberId> {
-    voters.max_by_key(|id| (is_active(*id), matching.get(id).copied(), Reverse(id.get().wrapping_sub(me.get()))))
-}
-
 /// Transfers leadership to `target` if it is a voter or becomes one in time. Returns whether it is then the leader.
 /// Raft accepts any target and blocks writes until there is a new leader, which for a non-voter would be forever.
 pub(crate) async fn move_leader(group: &Group, target: MemberId, timeout: Duration) -> bool {
@@ -252,8 +234,8 @@ async fn remove(group: &Group, config: &Config, id: MemberId) -> Result<Option<u
     }
     if id == me {
         // A leader cannot complete its own removal, so let its successor do it.
-        if let Some(transferee) = transferee(group, config) {
-            group.transfer_leadership(transferee, STEP_DOWN_TIMEOUT).await;
+        if let Some(successor) = find_successor(group, config, Suitability::Unreachable) {
+            group.transfer_leadership(successor, STEP_DOWN_TIMEOUT).await;
         }
         return Err(Error::NotLeader);
     }
@@ -657,20 +639,6 @@ mod tests {
                 assert_eq!(allowed, active >= needed, "{active} of {voters}");
             }
         }
-    }
-
-    #[test]
-    fn leadership_rotates_through_equally_up_to_date_voters() {
-        let transferee = |me: MemberId, matching: [u64; 3], inactive: u64| {
-            let matching = (1..).map(MemberId::new).zip(matching).collect();
-            most_up_to_date((1..=3).map(MemberId::new).filter(|id| *id != me), me, &matching, |id| {
-                id != MemberId::new(inactive)
-            })
-            .map(MemberId::get)
-        };
-        assert_eq!([1, 2, 3].map(|me| transferee(MemberId::new(me), [7; 3], 0)), [Some(2), Some(3), Some(1)]);
-        assert_eq!(transferee(MemberId::new(1), [7, 6, 7], 0), Some(3), "it has more of the log");
-        assert_eq!(transferee(MemberId::new(1), [7; 3], 2), Some(3), "member 2 is inactive");
     }
 
     #[test]

@@ -11,6 +11,7 @@ pub(crate) mod membership;
 pub(crate) mod old_members;
 pub(crate) mod peer_links;
 pub(crate) mod removal_probe;
+pub(crate) mod successor;
 pub(crate) mod versions;
 
 pub use member::Member;

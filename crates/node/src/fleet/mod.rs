@@ -139,7 +139,6 @@ impl Fleet {
         let reporter = Arc::new(ReplicaReporter {
             replicas: replicas.clone(),
             storage: storage.clone(),
-            slow_disk: Arc::default(),
             has_client_cert_auth: AtomicBool::new(false),
             strangers: strangers.clone(),
         });

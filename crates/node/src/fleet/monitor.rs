@@ -1,145 +1,82 @@
-//! Samples the progress of all of this member's replicas, and gives up leaderships that it is unfit for.
+//! Checks the [`Condition`] of this member and of its replicas, and gives up the leaderships that they are unfit for.
 //!
-//! Raft does not detect a slow disk, because heartbeats need no disk and followers form a quorum without the leader.
-//! Once the leader's queues fill up, the whole keyspace writes at the speed of its disk.
-//!
-//! The check is relative, not a fixed latency. If all disks are slow, no entry commits long before the leader has
-//! synced it, and the leader stays.
-//!
-//! Nor does Raft notice a data disk that is full or hangs. A leader that the others have
-//! [relieved](crate::keyspace::seek_relief) for that reason hands over to one of them.
-//!
-//! Raft also elects a replica that has the log, but has [not applied it](crate::keyspace::Group::has_backlog). That one
-//! passes the leadership on too. Keeping it from campaigning would not do, because it may have the longest log.
-//!
-//! So does a leader behind a firewall that lets connections only out. Its heartbeats arrive, but the followers cannot
-//! forward their clients' requests.
+//! Raft notices none of these faults. Heartbeats are small and need no disk, and followers form a quorum without the
+//! leader's disk. Raft also elects a replica that has the log, but has not applied it.
 
 use super::replicas::Replicas;
 use crate::cluster::membership;
+use crate::cluster::successor::find_successor;
 use crate::common::ids::ReplicaId;
 use crate::common::rare_path;
 use crate::common::settings::Settings;
-use crate::keyspace::Group;
+use crate::condition::{CHECKS_PER_ELECTION, Condition, Leadership, OwnState};
 use crate::replica::Replica;
-use futures::future::join_all;
-use parking_lot::Mutex;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use quorate_core::MemberId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Checks per election timeout. Entries committed at one check should be durable locally by the next.
-const CHECKS_PER_ELECTION: u32 = 4;
+/// As many as may campaign at once on a successor.
+const HANDOVERS_MAX: usize = 64;
 
-/// Consecutive late checks that trigger a transfer. A single one-second fsync should not cause an election.
-const LATE_MAX: u32 = 12;
-
-/// Consecutive checks with a backlog that trigger a transfer. A short backlog is applied sooner than that.
-const BACKLOGGED_MAX: u32 = 2;
-
-/// How long after a slow disk the reconciler gives this member no leaderships. An idle follower cannot tell whether its
-/// disk has recovered.
-const SLOW_DISK_MEMORY: Duration = Duration::from_secs(600);
-
-/// When a replica last gave up its leadership because of the disk.
-#[derive(Default)]
-pub(crate) struct SlowDisk(Mutex<Option<Instant>>);
-
-impl SlowDisk {
-    pub fn is_recent(&self) -> bool {
-        self.0.lock().is_some_and(|at| at.elapsed() < SLOW_DISK_MEMORY)
-    }
-}
+/// A leader is silent for this many checks at a time. If the others elect nobody, it is better than no leader.
+const SILENT_CHECKS: u32 = 4 * CHECKS_PER_ELECTION;
 
 pub(crate) struct Monitor {
     replicas: Weak<Replicas>,
     config: Arc<Settings>,
-    slow_disk: Arc<SlowDisk>,
-    /// For each replica that leads, by its ID.
-    leaders: BTreeMap<u32, Lag>,
+    /// For each replica that should give up its leadership, by its ID: for how many checks in a row that has been so.
+    unfit_leaders: BTreeMap<u32, u32>,
+    /// The IDs of the replicas that are transferring their leadership.
+    handing_over: BTreeSet<u32>,
     /// The IDs of the replicas whose progress is sampled.
     sampled: BTreeSet<u32>,
-}
-
-#[derive(Clone, Copy, Default)]
-struct Lag {
-    /// The applied index at the previous check.
-    committed: u64,
-    late_checks: u32,
-    backlogged_checks: u32,
-    undialable_checks: u32,
-}
-
-/// Why a leader holds its keyspace back.
-#[derive(Clone, Copy)]
-enum Handicap {
-    WalDisk,
-    /// Its disk is full or hangs, and that of this voter works.
-    Relieved(MemberId),
-    Backlog,
-    Undialable,
-}
-
-impl Lag {
-    /// `locked_out` are the members that cannot dial this one. Unless they are a majority, the fault may be theirs, and
-    /// would follow the leadership from member to member.
-    fn after_check(self, group: &Group, locked_out: &BTreeSet<MemberId>) -> Self {
-        let is_undialable = !locked_out.is_empty() && {
-            let voters = group.raft.voters_in_log();
-            voters.intersection(locked_out).count() > voters.len() / 2
-        };
-        Self {
-            committed: group.state.applied().index,
-            late_checks: if group.is_syncing(self.committed) { self.late_checks + 1 } else { 0 },
-            backlogged_checks: if group.has_backlog() { self.backlogged_checks + 1 } else { 0 },
-            undialable_checks: if is_undialable { self.undialable_checks + 1 } else { 0 },
-        }
-    }
-
-    fn handicap(self) -> Option<Handicap> {
-        if self.late_checks >= LATE_MAX {
-            return Some(Handicap::WalDisk);
-        }
-        if self.undialable_checks >= LATE_MAX {
-            return Some(Handicap::Undialable);
-        }
-        (self.backlogged_checks >= BACKLOGGED_MAX).then_some(Handicap::Backlog)
-    }
+    is_in_leader_zone: bool,
 }
 
 impl Monitor {
-    pub fn new(replicas: &Arc<Replicas>, config: Arc<Settings>, slow_disk: Arc<SlowDisk>) -> Self {
-        let replicas = Arc::downgrade(replicas);
-        Self { replicas, config, slow_disk, leaders: BTreeMap::new(), sampled: BTreeSet::new() }
+    pub fn new(replicas: &Arc<Replicas>, config: Arc<Settings>) -> Self {
+        let (unfit_leaders, handing_over, sampled, is_in_leader_zone) = Default::default();
+        Self { replicas: Arc::downgrade(replicas), config, unfit_leaders, handing_over, sampled, is_in_leader_zone }
     }
 
     /// Runs until the replicas are dropped.
     pub async fn run(mut self) {
         let election = self.config.election_timeout;
+        let mut handovers = FuturesUnordered::new();
         for check in (0..CHECKS_PER_ELECTION).cycle() {
-            tokio::time::sleep(election / CHECKS_PER_ELECTION).await;
+            let due = Instant::now() + election / CHECKS_PER_ELECTION;
+            loop {
+                tokio::select! {
+                    biased;
+                    Some(id) = handovers.next() => {
+                        self.handing_over.remove(&id);
+                    }
+                    () = tokio::time::sleep_until(due) => break,
+                }
+            }
+            let lateness = due.elapsed();
             let Some(running) = self.replicas.upgrade() else { return };
-            let mut replicas = running.awake();
-            replicas.push(running.default.clone());
+            self.sampled.insert(running.default.id);
+            self.sampled.extend(running.awake().iter().map(|replica| replica.id));
             if check == 0 {
-                self.observe_progress(&running, &replicas, election);
+                self.observe_progress(&running, election);
+                self.is_in_leader_zone =
+                    self.config.options.zone.as_deref().is_some_and(|zone| running.is_leader_zone(zone));
             }
-            let locked_out = running.cluster().peers().unable_to_dial_back();
-            if !locked_out.is_empty() || running.cluster().is_disk_full() {
-                // No request can wake a quiescent leader then.
-                replicas = running.all();
+            let replicas = self.check_member(&running, lateness);
+            for (replica, successor) in self.check_replicas(replicas) {
+                handovers.push(hand_over(replica, successor));
             }
-            let unfit = self.find_unfit_leaders(replicas, &locked_out);
-            join_all(unfit.iter().map(|(replica, handicap)| self.hand_over(replica, *handicap))).await;
         }
     }
 
     /// A group can quiesce while a replica still applies its entries, so each is sampled until it has been seen both
     /// quiescent and up to date.
-    fn observe_progress(&mut self, running: &Replicas, awake: &[Arc<Replica>], elapsed: Duration) {
-        self.sampled.extend(awake.iter().map(|replica| replica.id));
+    fn observe_progress(&mut self, running: &Replicas, elapsed: Duration) {
         self.sampled.retain(|id| {
             let Some(replica) = running.get(ReplicaId::new(*id)) else { return false };
             let is_quiescent = replica.group.raft.is_quiescent();
@@ -148,54 +85,85 @@ impl Monitor {
         });
     }
 
-    fn find_unfit_leaders(
-        &mut self,
-        replicas: Vec<Arc<Replica>>,
-        locked_out: &BTreeSet<MemberId>,
-    ) -> Vec<(Arc<Replica>, Handicap)> {
-        let previous = std::mem::take(&mut self.leaders);
-        let mut unfit = Vec::new();
-        for replica in replicas.into_iter().filter(|replica| replica.group.role().is_leader) {
-            let lag = previous.get(&replica.id).copied().unwrap_or_default().after_check(&replica.group, locked_out);
-            // With a full WAL, Raft cannot record that it no longer leads.
-            let heir = replica.group.relieving_voter().filter(|_| replica.group.has_leader());
-            if let Some(handicap) = heir.map(Handicap::Relieved).or(lag.handicap()) {
-                // If the transfer fails, the count starts again.
-                unfit.push((replica, handicap));
-            } else {
-                self.leaders.insert(replica.id, lag);
-            }
+    /// Returns the replicas whose condition may have changed. Quiescent ones are among them only because of a fault.
+    fn check_member(&self, running: &Replicas, lateness: Duration) -> Vec<Arc<Replica>> {
+        let cluster = running.cluster();
+        let conditions = &cluster.peers().conditions;
+        let replicas: Vec<_> = match cluster.is_disk_full() {
+            true => running.all(),
+            false => self.sampled.iter().filter_map(|id| running.get(ReplicaId::new(*id))).collect(),
+        };
+        let unfit = replicas.iter().filter(|replica| replica.group.has_own_problem());
+        let before = conditions.verdict().map(|verdict| verdict.fault);
+        conditions.check(OwnState {
+            voters: cluster.raft.voters_in_log(),
+            unfit_keyspaces: unfit.map(|replica| replica.group.state.keyspace_id.get()).collect(),
+            lateness,
+            is_stopping: cluster.peers().stop_notice.is_stopping(),
+            is_wal_full: cluster.log.is_short_of_space(),
+            is_in_leader_zone: self.is_in_leader_zone,
+        });
+        let fault = conditions.verdict().map(|verdict| verdict.fault);
+        match fault {
+            _ if fault == before => {}
+            Some(fault) => tracing::warn!(%fault, "this member is unfit; forwarding calls to other replicas"),
+            None => tracing::info!("this member is fit again"),
         }
-        unfit
+        if fault.or(before).is_some() { running.all() } else { replicas }
     }
 
-    async fn hand_over(&self, replica: &Replica, handicap: Handicap) {
-        let transferee = match handicap {
-            Handicap::Relieved(voter) => Some(voter),
-            Handicap::WalDisk | Handicap::Backlog | Handicap::Undialable => {
-                membership::transferee(&replica.group, &self.config)
+    /// Returns the leaders that hand over now, each with its successor.
+    fn check_replicas(&mut self, replicas: Vec<Arc<Replica>>) -> Vec<(Arc<Replica>, MemberId)> {
+        let previous = std::mem::take(&mut self.unfit_leaders);
+        let mut handovers = Vec::new();
+        for replica in replicas {
+            let group = &replica.group;
+            let condition = group.condition();
+            group.raft.yield_elections(condition.yields_elections(), condition.refuses_leadership());
+            let is_leader = group.role().is_leader && !self.handing_over.contains(&replica.id);
+            let leadership = if is_leader { condition.leadership() } else { Leadership::Keep };
+            let unfit_checks = previous.get(&replica.id).copied().unwrap_or(0).saturating_add(1);
+            let is_silent = leadership == Leadership::GoSilent
+                && (unfit_checks / SILENT_CHECKS).is_multiple_of(2)
+                && group.peers().conditions.drops_large_packets_to(&group.raft.voters_in_log());
+            if group.raft.set_silent(is_silent) && is_silent {
+                record_departure(&replica, condition, "going silent, so that the others elect a leader");
             }
-        };
-        let Some(transferee) = transferee else { return };
-        let keyspace = &replica.keyspace;
-        let heir = format!("{transferee:x}");
-        match handicap {
-            Handicap::WalDisk => {
-                tracing::warn!(keyspace, heir, "the WAL disk is much slower than the others'; transferring leadership");
-                *self.slow_disk.0.lock() = Some(Instant::now());
-            }
-            Handicap::Relieved(_) => {
-                tracing::warn!(keyspace, heir, "a disk is full or hangs; transferring leadership");
-                *self.slow_disk.0.lock() = Some(Instant::now());
-            }
-            Handicap::Undialable => {
-                tracing::warn!(keyspace, heir, "most voters cannot connect to this member; transferring leadership");
-            }
-            Handicap::Backlog => {
-                tracing::info!(keyspace, heir, "this replica is still applying its log; transferring leadership");
+            let successor = match leadership {
+                Leadership::Keep => continue,
+                Leadership::GoSilent => None,
+                Leadership::HandOver { checks, to } => {
+                    // With a full WAL, Raft cannot record that it no longer leads.
+                    let is_due = unfit_checks >= checks && group.has_leader();
+                    let may_start = is_due && self.handing_over.len() < HANDOVERS_MAX;
+                    may_start.then(|| find_successor(group, &self.config, to)).flatten()
+                }
+            };
+            if let Some(successor) = successor {
+                // If the transfer fails, the count starts again.
+                record_departure(&replica, condition, "transferring leadership");
+                self.handing_over.insert(replica.id);
+                handovers.push((replica, successor));
+            } else {
+                self.unfit_leaders.insert(replica.id, unfit_checks);
             }
         }
-        rare_path::reached("handover by a slow leader");
-        membership::move_leader(&replica.group, transferee, membership::STEP_DOWN_TIMEOUT).await;
+        handovers
     }
+}
+
+fn record_departure(replica: &Replica, condition: Condition, action: &str) {
+    let keyspace = &replica.keyspace;
+    let Some(fault) = condition.fault else {
+        return tracing::info!(keyspace, "this replica is still applying its log; {action}");
+    };
+    tracing::warn!(keyspace, %fault, "this replica is unfit to lead; {action}");
+    replica.group.peers().conditions.demote();
+}
+
+/// Returns the replica's ID.
+async fn hand_over(replica: Arc<Replica>, successor: MemberId) -> u32 {
+    rare_path::reached("handover by a slow leader");
+    membership::move_leader(&replica.group, successor, membership::STEP_DOWN_TIMEOUT).await;
+    replica.id
 }

@@ -96,6 +96,14 @@ impl Replicas {
         failures
     }
 
+    /// Whether an operator wants the leader of any keyspace in this zone.
+    pub(super) fn is_leader_zone(&self, zone: &str) -> bool {
+        self.catalog.current().is_ok_and(|catalog| {
+            let mut named = catalog.keyspaces().filter_map(|record| record.settings.as_ref()?.leader_zone.as_deref());
+            catalog.default_leader_zone() == Some(zone) || named.any(|wanted| wanted == zone)
+        })
+    }
+
     pub fn watch_changes(&self) -> watch::Receiver<()> {
         self.changes.subscribe()
     }

@@ -204,6 +204,8 @@ impl Group {
             | PeerRequest::PullNext(_)
             | PeerRequest::Recovery(_)
             | PeerRequest::Fleet(_)
+            | PeerRequest::Probe(_)
+            | PeerRequest::LeaderCheck(_)
             | PeerRequest::Hash(_) => None,
         }
     }

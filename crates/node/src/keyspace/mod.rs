@@ -4,6 +4,7 @@ mod apply_metrics;
 mod archive_hold;
 pub(crate) mod browse;
 mod cluster_version;
+mod condition;
 mod contention;
 pub mod lease_clock;
 mod lease_forwarder;
@@ -19,7 +20,6 @@ mod proposer;
 mod purge;
 mod quota;
 mod read_index;
-mod relief;
 mod replay;
 mod resources;
 mod state;
@@ -28,11 +28,11 @@ pub(crate) mod validate;
 mod waiters;
 pub mod watch;
 
+pub(crate) use condition::check_storage;
 pub(crate) use maintenance::{Maintenance, MaintenanceOptions};
 pub(crate) use options::{group_options, maintenance_options};
 pub(crate) use progress::{BACKLOG_ENTRIES, Stall};
 pub(crate) use quota::{LEASE_BYTES, auth_cost, inherit_alarm, keys_of_copied_values, txn_cost};
-pub(crate) use relief::seek_relief;
 pub(crate) use resources::Resources;
 pub(crate) use state::{GroupMetrics, GroupState};
 pub(crate) use tokens::Tokens;
@@ -116,7 +116,7 @@ pub(crate) struct Group {
     pub(crate) log: GroupLog,
     pub(crate) archive_hold: ArchiveHold,
     progress: parking_lot::Mutex<progress::Progress>,
-    relief: relief::Relief,
+    storage_check: condition::StorageCheck,
     /// Serializes membership changes.
     pub(crate) changing: tokio::sync::Mutex<()>,
     /// In the default keyspace's group: the IDs of all members' working replicas, as of this member's last survey.
@@ -204,7 +204,7 @@ impl Group {
             log,
             archive_hold: ArchiveHold::default(),
             progress: parking_lot::Mutex::default(),
-            relief: relief::Relief::default(),
+            storage_check: condition::StorageCheck::default(),
             changing: tokio::sync::Mutex::default(),
             working_replicas: parking_lot::Mutex::default(),
         });
@@ -426,12 +426,6 @@ impl Group {
         };
         self.raft.propose(entry, term, report).await;
         matches!(tokio::time::timeout(self.options.write_timeout, result).await, Ok(Ok(Ok(()))))
-    }
-
-    /// Whether the entry at `index` is waiting for the local disk to sync. A full disk does not count, because
-    /// [`relief`] or the NOSPACE alarm covers that.
-    pub(crate) fn is_syncing(&self, index: u64) -> bool {
-        self.raft.durable_index() < index && !self.log.is_short_of_space()
     }
 
     /// Transfers leadership to `target`. Returns whether it became the leader within `timeout`.

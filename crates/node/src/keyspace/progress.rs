@@ -16,7 +16,7 @@ const STALL_ELECTIONS: u32 = 5;
 /// After standing still for this many election timeouts, a replica is stuck, and lets the others win an election.
 const STUCK_ELECTIONS: u32 = 2;
 
-/// For how many election timeouts without a leader it does so. It may have the longest log, and then no other can win.
+/// For how many election timeouts without a leader an unfit replica does so. It may have the longest log, and then no other can win.
 const YIELD_ELECTIONS: u32 = 3;
 
 /// With more committed entries left to apply, a replica has a backlog. It exceeds what a leader has in flight.
@@ -27,7 +27,7 @@ pub(crate) const BACKLOG_ENTRIES: u64 = 64;
 pub(crate) enum Stall {
     #[error("it has no leader")]
     NoLeader,
-    #[error("it is the leader, but cannot commit or apply its entries")]
+    #[error("{}", quorate_proto::state::NOT_COMMITTING)]
     NotCommitting,
     #[error("it does not apply the entries that its leader has committed")]
     NotApplying,
@@ -79,13 +79,20 @@ impl Group {
             (member, before.after(elapsed, index, target))
         });
         progress.followers = followers.collect();
-        let election = self.options.raft.election;
-        let is_stuck = progress.applied.length >= election * STUCK_ELECTIONS;
-        self.raft.yield_elections(is_stuck && progress.leaderless < election * YIELD_ELECTIONS);
         if !progress.applied.length.is_zero() {
-            self.relief.report_fault();
+            self.storage_check.report_symptom();
         }
         has_leader && progress.applied.index >= target
+    }
+
+    /// See [`Condition::is_stuck`](crate::condition::Condition::is_stuck).
+    pub(super) fn is_stuck(&self) -> bool {
+        self.progress.lock().applied.length >= self.options.raft.election * STUCK_ELECTIONS
+    }
+
+    /// See [`Condition::is_election_overdue`](crate::condition::Condition::is_election_overdue).
+    pub(super) fn is_election_overdue(&self) -> bool {
+        self.progress.lock().leaderless >= self.options.raft.election * YIELD_ELECTIONS
     }
 
     /// Whether this replica has committed entries to apply, and has applied none between the last two samples.
@@ -102,7 +109,7 @@ impl Group {
 
     /// Why this replica makes no progress, if it does not.
     pub(crate) fn stall(&self) -> Option<Stall> {
-        if self.is_relieved() && self.is_disk_full() {
+        if self.storage_fault().is_some() && self.is_disk_full() {
             return Some(Stall::DiskFull);
         }
         let progress = self.progress.lock();
@@ -124,7 +131,7 @@ impl Group {
     /// Whether this replica has a reason to think that it lacks more than the entries in flight.
     pub(crate) fn may_be_stale(&self) -> bool {
         let is_behind = self.is_apply_waiting() || self.has_backlog() || self.is_receiving_snapshot();
-        is_behind || !self.has_leader() || self.is_disk_full() || self.is_relieved()
+        is_behind || !self.has_leader() || self.is_disk_full() || !self.is_fit()
     }
 
     /// Whether a member lacks entries of this leader, and has acknowledged none for a while.

@@ -142,6 +142,10 @@ impl Service {
                 let error = Box::pin(group.raft.handle_transfer(request)).await?;
                 Ok(PeerResponse::TransferLeader(pb::TransferLeaderReply { error }))
             }
+            PeerRequest::Probe(probe) => {
+                Ok(PeerResponse::Condition(group.peers().conditions.report_for(MemberId::new(probe.member_id))))
+            }
+            PeerRequest::LeaderCheck(check) => Ok(PeerResponse::LeaderCheck(group.raft.check_leader(check))),
             PeerRequest::TermCheck(_) => group.raft.replica_term().map(PeerResponse::Term).ok_or(Error::Stopped),
             PeerRequest::ReadIndex(request) => match group.raft.read_index(request.reader).await {
                 Ok(id) => Ok(PeerResponse::ReadIndex(pb::ReadIndexReply { log_id: Some(id.into()) })),
@@ -368,6 +372,8 @@ impl PeerService for Service {
                 | PeerRequest::TransferLeader(_)
                 | PeerRequest::ReadIndex(_)
                 | PeerRequest::TermCheck(_)
+                | PeerRequest::Probe(_)
+                | PeerRequest::LeaderCheck(_)
                 | PeerRequest::LeaderDurable(_)
                 | PeerRequest::Forward(_)
                 | PeerRequest::LeaseRenew(_)

@@ -19,7 +19,7 @@ use crate::fleet::{Fleet, HostLoop, Monitor, send_pulses};
 use crate::integrity::rebuild::{self, IntegrityMonitor, PeersFile};
 use crate::integrity::scrub::{NamedGroups, Scrub};
 use crate::keyspace::Group;
-use crate::peer::Witness;
+use crate::peer::{Witness, probe_peers};
 use crate::reconcile::Reconciler;
 use crate::recovery::rollback;
 use crate::recovery::watcher::Watcher;
@@ -66,8 +66,8 @@ impl Running {
             self.spawn("autopilot", agent.clone().announce());
         }
         self.spawn("replica host", HostLoop::new(&fleet.host).run());
-        let slow_disk = fleet.reporter.slow_disk.clone();
-        self.spawn("replica monitor", Monitor::new(&fleet.replicas, config.clone(), slow_disk).run());
+        self.spawn("probes", probe_peers(peers()));
+        self.spawn("replica monitor", Monitor::new(&fleet.replicas, config.clone()).run());
         self.spawn("pulses", send_pulses(Arc::downgrade(&fleet.replicas), config.election_timeout));
         self.spawn("reconciler", Reconciler::new(fleet, autopilot.clone()).run());
         self.spawn("WAL watch", stop_if_wal_panics(self.log_ended.clone(), stopped.clone()));

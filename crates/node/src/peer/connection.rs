@@ -170,8 +170,10 @@ async fn handshake(
         let reply: pb::HelloReply = reader.next().await?;
         Ok((reader, write, reply))
     };
-    let (mut reader, write, reply) =
-        env.patience().attempt(url, dial.connect_timeout, exchange).await.map_err(not_connected)?;
+    let attempt = env.patience().attempt(url, dial.connect_timeout, exchange).await;
+    let is_refused = attempt.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused);
+    dial.traffic.refuses_connections.store(is_refused, Relaxed);
+    let (mut reader, write, reply) = attempt.map_err(not_connected)?;
     let witness = dial.identity.witness.as_deref();
     let rolled_back = |error: RolledBack| (PeerError::NotConnected(error.to_string()), pb::Refusal::None);
     witness.map_or(Ok(()), |witness| witness.check_own(reply.known_mark)).map_err(rolled_back)?;
@@ -252,6 +254,7 @@ async fn write_requests(
             pending.lock().insert(next_id, PendingRequest { sent_at, bytes: out.len() - before, responder });
             next_id += 1;
         }
+        traffic.begin_write(out.len());
         // If the peer is unreachable, the kernel would keep retransmitting for minutes.
         let sent = tokio::select! {
             sent = frame::send(&mut write, &out) => sent.is_ok(),
@@ -308,6 +311,7 @@ async fn read_responses(
             Ok(Ok(response)) => response,
             Ok(Err(error)) => {
                 tracing::debug!(%error, "peer connection ended");
+                traffic.connection_broke.notify_one();
                 break;
             }
             // No request was pending when this wait began, so none is overdue.

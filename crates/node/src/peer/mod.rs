@@ -15,6 +15,7 @@ mod frame;
 mod listen;
 mod log_throttle;
 mod pipeline;
+mod probes;
 mod round_trip;
 mod server;
 mod traffic;
@@ -25,6 +26,7 @@ pub(crate) use compression::Compression;
 pub(crate) use connection::Connection;
 pub(crate) use listen::open_listeners;
 pub(crate) use pipeline::{Pipeline, Slot, extra_slots};
+pub(crate) use probes::probe_peers;
 pub(crate) use server::{PeerService, UNKNOWN_REQUEST, no_replica, serve};
 pub(crate) use traffic::Traffic;
 pub(crate) use witness::Witness;
@@ -33,6 +35,7 @@ use crate::common::ids::Recipient;
 #[cfg(feature = "metrics")]
 use crate::common::metrics::Scrape;
 use crate::common::stop_notice::StopNotice;
+use crate::condition::Conditions;
 use crate::data_dir::identity::DataIdentity;
 use crate::env::{ByteStream, Env};
 use futures::future::select_ok;
@@ -162,6 +165,8 @@ pub(crate) struct Peers {
     pub(crate) timeline_alert: Arc<Notify>,
     /// Every replica of this member reports it to its peers.
     pub(crate) stop_notice: StopNotice,
+    /// Of this member and its peers.
+    pub(crate) conditions: Conditions,
 }
 
 /// Where a member may be. The handshake tells whether it is there.
@@ -200,6 +205,7 @@ impl Peers {
     ) -> Arc<Self> {
         let (members, traffic, late_heartbeats) = Default::default();
         let bulk_window = Semaphore::new(bulk::WINDOW);
+        let conditions = Conditions::new(identity.member_id, idle_timeout);
         Arc::new(Self {
             env,
             identity,
@@ -212,6 +218,7 @@ impl Peers {
             late_heartbeats,
             timeline_alert: Arc::default(),
             stop_notice: StopNotice::default(),
+            conditions,
         })
     }
 
@@ -303,14 +310,6 @@ impl Peers {
         let traffic = self.traffic(member);
         // This cannot fail, because `traffic` has the sender.
         let _ = traffic.is_silent.subscribe().wait_for(|is_silent| *is_silent).await;
-    }
-
-    /// The members that this one can dial, and that cannot dial it.
-    pub(crate) fn unable_to_dial_back(&self) -> BTreeSet<MemberId> {
-        let is_one_way = |traffic: &Traffic| {
-            traffic.cannot_dial_back.load(Ordering::Relaxed) && !traffic.cannot_be_dialled.load(Ordering::Relaxed)
-        };
-        self.traffic.lock().iter().filter(|(_, traffic)| is_one_way(traffic)).map(|(member, _)| *member).collect()
     }
 
     /// The traffic counters for a member.

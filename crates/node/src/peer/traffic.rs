@@ -10,8 +10,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
+
+/// What any path carries in one packet.
+const SMALL_WRITE_BYTES_MAX: usize = 512;
 
 /// Counters for one peer.
 #[derive(Debug)]
@@ -27,6 +30,12 @@ pub(crate) struct Traffic {
     pub(crate) cannot_dial_back: AtomicBool,
     /// Whether the latest attempt to connect got no response at all, not even a refusal.
     pub(super) is_silent: watch::Sender<bool>,
+    /// Whether the peer's host answered the latest attempt with the news that nothing listens on the port.
+    pub(super) refuses_connections: AtomicBool,
+    /// Notified when the peer closes or resets a connection.
+    pub(super) connection_broke: Notify,
+    /// Set by a write that may have needed a large packet.
+    pub(super) has_sent_large_write: AtomicBool,
     disconnections: AtomicU64,
     round_trips: Histogram,
     network_round_trip: Mutex<RoundTrip>,
@@ -45,6 +54,9 @@ impl Default for Traffic {
             cannot_be_dialled: AtomicBool::new(false),
             cannot_dial_back: AtomicBool::new(false),
             is_silent: watch::Sender::new(false),
+            refuses_connections: AtomicBool::new(false),
+            connection_broke: Notify::new(),
+            has_sent_large_write: AtomicBool::new(false),
             disconnections: AtomicU64::new(0),
             round_trips: Histogram::doubling(0.000_1, 16),
             network_round_trip: Mutex::default(),
@@ -56,6 +68,17 @@ impl Default for Traffic {
 impl Traffic {
     pub(super) fn sent(&self, bytes: usize) {
         self.sent_bytes.fetch_add(bytes as u64, Relaxed);
+    }
+
+    /// Call it before writing requests, because the write may block.
+    pub(super) fn begin_write(&self, bytes: usize) {
+        if bytes > SMALL_WRITE_BYTES_MAX {
+            self.has_sent_large_write.store(true, Relaxed);
+        }
+    }
+
+    pub(super) fn total_bytes(&self) -> u64 {
+        self.sent_bytes.load(Relaxed) + self.received_bytes.load(Relaxed)
     }
 
     pub(super) fn received(&self, bytes: usize) {

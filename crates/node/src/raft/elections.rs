@@ -13,7 +13,7 @@ use openraft::metrics::RaftServerMetrics;
 use openraft::type_config::async_runtime::watch::WatchReceiver;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{sleep, timeout};
 
 /// Few enough to finish well within the election timeout, and enough to share the syncs of their votes.
@@ -32,6 +32,13 @@ pub(crate) struct ElectionPermits(Arc<Semaphore>);
 impl Default for ElectionPermits {
     fn default() -> Self {
         Self(Arc::new(Semaphore::new(CONCURRENT_MAX)))
+    }
+}
+
+impl ElectionPermits {
+    /// Always `Some`, because nothing closes the semaphore.
+    pub(super) async fn acquire(&self) -> Option<SemaphorePermit<'_>> {
+        self.0.acquire().await.ok()
     }
 }
 

@@ -26,6 +26,7 @@ use super::role_watcher::watch_role;
 use super::sole_voter::SoleVoter;
 use super::standing::snapshot_standing;
 use super::state_machine::{ApplyHooks, SnapshotHandle, StateMachine};
+use super::takeover::{self, Takeover};
 use super::types::{Callback, CommittedLeaderId, EntryData, LogId, MemberNode, SnapshotMeta, Types};
 use super::view::RaftView;
 use crate::common::error::{Context, Error, FatalError};
@@ -65,7 +66,6 @@ pub(crate) struct RaftGroup<H: ApplyHooks> {
     purge_target: Arc<PurgeTarget>,
     followers: Arc<FollowerAcks>,
     sole_voter: Arc<SoleVoter>,
-    durable: DurableMarks,
     early_commit: Arc<EarlyCommit>,
     group: KeyspaceId,
     store: Arc<Store>,
@@ -111,6 +111,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
         sole_voter.record_sent(last_index_at_start.unwrap_or(0));
         let mut log_store = LogStore::new(log.clone(), durable.clone());
         log_store.lineage = Some(lineage.clone());
+        log_store.syncs = peers.conditions.syncs.clone();
         let early_commit = log_store.early_commit.clone();
         let raft = Raft::new(id, config, network, log_store, state_machine);
         let raft = raft.await.context(format_args!("cannot start Raft for group {group}"))?;
@@ -135,7 +136,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
             view: view.clone(),
             early_commit: early_commit.clone(),
             matches,
-            durable: durable.clone(),
+            durable,
         };
         let supervisor = Supervisor::new(tracing::Span::current(), move |error| {
             if let Some(owner) = owner.upgrade() {
@@ -152,7 +153,6 @@ impl<H: ApplyHooks> RaftGroup<H> {
             purge_target,
             followers,
             sole_voter,
-            durable,
             early_commit,
             group,
             store,
@@ -164,11 +164,6 @@ impl<H: ApplyHooks> RaftGroup<H> {
     /// Subscribes to leadership changes.
     pub(crate) fn role(&self) -> watch::Receiver<Role> {
         self.view.role.clone()
-    }
-
-    /// The index that most recently became durable on this member, or 0 if none has since startup.
-    pub(crate) fn durable_index(&self) -> u64 {
-        self.durable.newest()
     }
 
     /// Bootstraps a new cluster. Every member must pass the same `members`.
@@ -274,9 +269,30 @@ impl<H: ApplyHooks> RaftGroup<H> {
         }
     }
 
-    /// While this is set, the replica asks for no votes and accepts no transfer of the leadership. It still votes.
-    pub(crate) fn yield_elections(&self, yields: bool) {
+    /// See [`Takeover::run`].
+    pub(crate) fn run_takeovers(&self, permits: &ElectionPermits) -> impl Future<Output = ()> + use<H> {
+        let permits = self.pulses.is_enabled.then(|| permits.clone());
+        Takeover { raft: self.raft.clone(), view: self.view.clone(), election: self.election, permits }.run()
+    }
+
+    /// See [`takeover::answer`].
+    pub(crate) fn check_leader(&self, check: pb::LeaderCheck) -> pb::LeaderCheckReply {
+        takeover::answer(&self.view, check)
+    }
+
+    /// While it `yields`, the replica asks for votes only after a transfer of the leadership. It still votes.
+    pub(crate) fn yield_elections(&self, yields: bool, refuses_transfers: bool) {
         self.view.liveness.yields_elections.store(yields, Ordering::Relaxed);
+        self.view.liveness.refuses_leadership.store(refuses_transfers, Ordering::Relaxed);
+    }
+
+    /// A silent leader sends neither entries nor heartbeats, and its pulses do not vouch for it. Returns whether this is
+    /// a change.
+    pub(crate) fn set_silent(&self, is_silent: bool) -> bool {
+        if is_silent {
+            self.view.liveness.wake();
+        }
+        self.view.liveness.is_silent.swap(is_silent, Ordering::Relaxed) != is_silent
     }
 
     /// Asks for pre-votes now, unless the group has had an election. Its only membership is then the founders'.
@@ -332,7 +348,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
             request.from_leader.ok_or_else(|| codec::invalid("leadership transfer request has no vote"))?,
         );
         self.view.contact.record_transfer(Term::new(from.leader_id().term));
-        if request.to_node_id == self.view.id.get() && self.view.liveness.yields_elections.load(Ordering::Relaxed) {
+        if request.to_node_id == self.view.id.get() && self.view.liveness.refuses_leadership.load(Ordering::Relaxed) {
             return Ok("this replica does not apply its entries".into());
         }
         let request = TransferLeaderRequest::new(

@@ -8,6 +8,7 @@ use super::durable_marks::DurableMarks;
 use super::early_commit::EarlyCommit;
 use super::lineage::Lineage;
 use super::types::{Entry, LogId, RaftLogId, Types, Vote};
+use crate::condition::Syncs;
 use crate::data_dir::storage::wal_completion;
 use openraft::OptionalSend;
 use openraft::entry::{EntryPayload, RaftEntry};
@@ -30,13 +31,14 @@ pub(super) struct LogStore {
     pub(super) early_commit: Arc<EarlyCommit>,
     /// Stamps a leader's first entry. openraft replicates and applies that as it reads it back from the log.
     pub(super) lineage: Option<Arc<Lineage>>,
+    pub(super) syncs: Syncs,
     /// Counts appends. Clones only read.
     appends: u64,
 }
 
 impl LogStore {
     pub(super) fn new(log: GroupLog, durable: DurableMarks) -> Self {
-        Self { log, durable, early_commit: Arc::default(), lineage: None, appends: 0 }
+        Self { log, durable, early_commit: Arc::default(), lineage: None, syncs: Syncs::default(), appends: 0 }
     }
 
     fn encode(&self, entry: &Entry) -> io::Result<LogEntry> {
@@ -125,6 +127,7 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
+        let _timer = self.syncs.start();
         let (completion, durable) = wal_completion();
         self.log.save_vote(codec::vote_to_bytes(vote), completion).map_err(io::Error::other)?;
         match durable.await {
@@ -156,7 +159,9 @@ impl RaftLogStorage<Types> for LogStore {
         let durable = self.durable.clone();
         self.appends += 1;
         let append = self.appends;
+        let timer = self.syncs.start();
         let completion = Completion::new(move |result| {
+            drop(timer);
             if let (Ok(()), Some(last)) = (&result, last) {
                 durable.mark(append, last.index);
                 early_commit.record_durable(last);

@@ -38,6 +38,7 @@ mod snapshot_sender;
 mod sole_voter;
 mod standing;
 mod state_machine;
+mod takeover;
 #[cfg(test)]
 mod tests;
 mod types;

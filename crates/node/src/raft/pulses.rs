@@ -17,6 +17,7 @@ use openraft_rt_tokio::TokioInstant;
 use quorate_core::MemberId;
 use quorate_proto::fleet_v1::{LedGroup, PulseAnswer};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::task::coop::unconstrained;
 
@@ -73,7 +74,9 @@ impl<H: ApplyHooks> Pulses<H> {
             index,
             is_committed: self.view.commit_index() == index,
             acknowledged: self.view.quorum_acknowledged(),
-            is_leaving: is_transferring || self.view.lineage.has_left_group(),
+            is_leaving: is_transferring
+                || self.view.liveness.is_silent.load(Ordering::Relaxed)
+                || self.view.lineage.has_left_group(),
         };
         let since_response = self.view.since_response();
         let is_silent = |member| since_response.get(&member).is_none_or(|age| *age > self.election / 3);

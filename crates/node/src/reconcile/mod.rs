@@ -17,6 +17,7 @@ use crate::cluster::autopilot::Agent;
 use crate::cluster::{catch_up, membership};
 use crate::common::error::Error;
 use crate::common::options::Autopilot;
+use crate::condition::{Suitability, choose_successor};
 use crate::fleet::survey::Survey;
 use crate::fleet::{Fleet, KeyspaceError};
 use crate::keyspace::Group;
@@ -163,8 +164,9 @@ async fn change_members(
 
 /// Gives the default keyspace's leadership to a voter in `zone`, unless this member is there. Returns whether it did.
 async fn move_leader_to_zone(cluster: &Group, zone: &str, view: &View, survey: &Survey) -> bool {
-    let is_fit = |id: &MemberId| survey.is_fit_to_lead(&Replica { member_id: id.get(), ..Replica::default() });
-    let Some(transferee) = voters::transferees_in_zone(view, zone).find(is_fit) else { return false };
+    let suitability = |id: MemberId| survey.suitability(&Replica { member_id: id.get(), ..Replica::default() });
+    let voters = voters::transferees_in_zone(view, zone).map(|id| (id, suitability(id)));
+    let Some(transferee) = choose_successor(voters, Suitability::Fit) else { return false };
     tracing::info!(to = survey.name(transferee.get()), zone, "transferring leadership to the leader zone");
     membership::move_leader(cluster, transferee, membership::STEP_DOWN_TIMEOUT).await
 }

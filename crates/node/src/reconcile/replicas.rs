@@ -8,6 +8,7 @@
 mod tests;
 
 use crate::cluster::catalog::Catalog;
+use crate::condition::{Suitability, choose_successor};
 use crate::fleet::listed::staying;
 use crate::fleet::placement::loads::{Footprint, Loads};
 use crate::fleet::placement::{self, crowding, is_in_leader_zone, supplies_leader_zone};
@@ -93,6 +94,16 @@ impl<'a> Led<'a> {
         self.is_voter(replica) && self.is_caught_up(replica)
     }
 
+    /// Chooses among the healthy voters of `replicas`, which are in order of preference.
+    fn successor<'b>(
+        &self,
+        replicas: impl IntoIterator<Item = &'b Replica>,
+        least: Suitability,
+    ) -> Option<&'b Replica> {
+        let voters = replicas.into_iter().filter(|replica| self.is_healthy_voter(replica));
+        choose_successor(voters.map(|voter| (voter, self.survey.suitability(voter))), least)
+    }
+
     fn is_serving(&self, replica: &Replica) -> bool {
         self.survey.report(replica).is_some_and(|report| report.is_serving)
     }
@@ -130,7 +141,7 @@ impl<'a> Led<'a> {
         }
         // A corrupt leader cannot send the snapshots that the other replicas need to replace it.
         if self.survey.condition(self.leader) == Condition::Lost
-            && let Some(transferee) = self.record.replicas.iter().find(|it| self.is_healthy_voter(it))
+            && let Some(transferee) = self.successor(&self.record.replicas, Suitability::Unfit)
         {
             return Some(Step::Group(GroupAction::TransferLeadership, *transferee));
         }
@@ -188,7 +199,7 @@ impl<'a> Led<'a> {
             // Its successor has failed since, or it has recovered itself. It may be the only copy that can serve.
             Some(Step::SetState(replica.id, ReplicaState::Leaving))
         } else if replica.id == self.leader.id {
-            let transferee = staying(self.record).find(|it| self.is_healthy_voter(it))?;
+            let transferee = self.successor(staying(self.record), Suitability::Unfit)?;
             Some(Step::Group(GroupAction::TransferLeadership, *transferee))
         } else if self.member(replica).is_none() {
             Some(Step::Release(replica.id))
@@ -320,9 +331,9 @@ impl<'a> Planner<'a> {
     fn balance_leaders(&mut self, led: &Led) -> Option<Step> {
         let leaders = &mut self.loads.leaders;
         let is_preferred = |it: &Replica| is_in_leader_zone(led.record, led.survey, it.member_id);
-        let transferee = staying(led.record)
-            .filter(|it| led.is_healthy_voter(it) && led.survey.is_fit_to_lead(it))
-            .min_by_key(|it| (!is_preferred(it), leaders.get(it.member_id)))?;
+        let mut replicas: Vec<_> = staying(led.record).collect();
+        replicas.sort_by_key(|it| (!is_preferred(it), leaders.get(it.member_id)));
+        let transferee = led.successor(replicas, Suitability::Fit)?;
         let footprint = Footprint::of_leader(led.record, led.survey);
         let is_better = if is_preferred(transferee) == is_preferred(led.leader) {
             led.is_settled() && leaders.gain(led.leader.member_id, transferee.member_id, footprint) > 0

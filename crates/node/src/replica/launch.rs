@@ -9,7 +9,9 @@ use crate::common::ids::KeyspaceId;
 use crate::common::options::Retention;
 use crate::env::{BoxFuture, Env};
 use crate::integrity::corruption::{CorruptionChecks, HashRunner, Schedule};
-use crate::keyspace::{Group, Maintenance, Resources, group_options, inherit_alarm, maintenance_options, seek_relief};
+use crate::keyspace::{
+    Group, Maintenance, Resources, check_storage, group_options, inherit_alarm, maintenance_options,
+};
 use crate::peer::Peers;
 use parking_lot::Mutex;
 use quorate_core::{ClusterId, MemberId};
@@ -82,7 +84,7 @@ impl Launch<'_> {
             "corruption checks",
             CorruptionChecks::new(group(), replica.hashing.clone(), Schedule::of(self.config)).run(),
         );
-        replica.spawn("relief", seek_relief(group()));
+        replica.spawn("storage check", check_storage(group()));
         if self.has_run {
             replica.spawn("inherited alarm", inherit_alarm(group()));
         }

@@ -21,9 +21,11 @@ pub(crate) use restart::{Restart, sync_log};
 pub(crate) use start_sequence::StartSequence;
 
 use crate::cluster::membership;
+use crate::cluster::successor::find_successor;
 use crate::common::config::Config;
 use crate::common::error::Error;
 use crate::common::keyspace_kind::KeyspaceKind;
+use crate::condition::Suitability;
 use crate::integrity::corruption::HashRunner;
 use crate::keyspace::{Group, Resources};
 use crate::raft::{RaftMember, members_of};
@@ -134,8 +136,8 @@ impl Replica {
     /// Transfers leadership if this replica has it.
     pub async fn step_down(&self, config: &Config) {
         if self.group.role().is_leader
-            && let Some(transferee) = membership::transferee(&self.group, config)
-            && !self.group.transfer_leadership(transferee, membership::STEP_DOWN_TIMEOUT).await
+            && let Some(successor) = find_successor(&self.group, config, Suitability::Unreachable)
+            && !self.group.transfer_leadership(successor, membership::STEP_DOWN_TIMEOUT).await
         {
             let keyspace = &self.keyspace;
             tracing::warn!(keyspace, "leadership transfer timed out; the remaining members will elect a leader");

@@ -85,11 +85,12 @@ impl StartSequence {
         }
         // Without pulses, Raft's own timer starts the elections.
         let raft = group.options.raft.uses_pulses.then(|| group.raft.clone());
+        let takeovers = group.raft.run_takeovers(&self.elections);
         drop(group);
         let elections = OptionFuture::from(raft.map(|raft| raft.run_elections(id, self.elections)));
         let elections = async {
             deferral.await;
-            elections.await
+            tokio::join!(elections, takeovers)
         };
         tokio::join!(elections, Replica::catch_up(replica));
     }

@@ -322,7 +322,8 @@ fn generated_own() -> BTreeMap<String, RoundTrip> {
             LeaseRenewReply LeaseRemaining LeaseRemainingReply LeaseList LeaseListReply MemberChange MemberAdd
             MemberUpdate MemberChangeReply ClusterInfo ClusterInfoReply ClusterMember Membership VoterSet Node
             SnapshotBegin SnapshotChunk SnapshotEnd SnapshotReply PullBegin PullBeginReply PullNext RebuildRequest
-            RebuildReply StatusRequest MemberStatus HashRequest HashReply
+            RebuildReply StatusRequest MemberStatus HashRequest HashReply Probe MemberCondition LinkCondition
+            LeaderCheck LeaderCheckReply
         }
     }
 }

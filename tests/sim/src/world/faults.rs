@@ -90,6 +90,12 @@ impl World {
                 self.machines[machine].set_sync_ms((delay_ms / 4, delay_ms));
                 self.deferred.push((self.now + length, Deferred::RestoreDisk(machine)));
             }
+            Fault::SickLinks { machine, kind, length } => {
+                for other in (0..self.machines.len()).filter(|other| *other != machine) {
+                    self.network.impair(machine, other, kind);
+                    self.deferred.push((self.now + length, Deferred::RestoreLink(machine, other)));
+                }
+            }
             Fault::PowerCutAtTerm { machine, down, seed } => self.states[machine].cut_at_term = Some((down, seed)),
             Fault::IsolateLeader { clients, length } => drop(self.isolate_leader(clients, length)),
             Fault::SlowClients { machine, delay_ms, length } => {

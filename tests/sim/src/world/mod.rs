@@ -420,11 +420,7 @@ impl World {
                     self.network.set_link(from, to, |link| link.blocked = false);
                 }
             }
-            Deferred::RestoreLink(one, other) => {
-                let delay_ms = self.plan.link.delay_ms;
-                self.network.set_link(one, other, |link| link.delay_ms = delay_ms);
-                self.network.set_link(other, one, |link| link.delay_ms = delay_ms);
-            }
+            Deferred::RestoreLink(one, other) => self.network.repair(one, other, &self.plan.link),
             Deferred::RestoreDisk(index) => self.machines[index].set_sync_ms(self.plan.sync_ms),
             Deferred::RestoreStore => self.bucket.iter().for_each(|bucket| bucket.end_outages()),
             Deferred::PowerCut(index, down, seed) => {

@@ -7,6 +7,7 @@ pub(crate) use report::ReplicaReporter;
 pub(crate) use surveyor::Surveyor;
 
 use crate::cluster::Member;
+use crate::condition::Suitability;
 use quorate_proto::fleet_v1::{KeyspaceRecord, Leadership, MemberReport, Replica, ReplicaReport};
 use std::collections::BTreeMap;
 
@@ -23,7 +24,8 @@ pub(crate) struct Surveyed {
     pub zone: String,
     /// Its replicas by ID, or `None` if it did not respond.
     pub replicas: Option<BTreeMap<u32, ReplicaReport>>,
-    pub has_slow_disk: bool,
+    /// Whether it is unfit, or a fault has made it give up a leadership lately.
+    pub is_demoted: bool,
     pub has_client_cert_auth: bool,
     pub is_stopping: bool,
     /// Whether it knows the log entries and catalog fields that 0.5.0 added.
@@ -56,7 +58,7 @@ impl Surveyed {
             is_newer_than_0_4: report.is_newer_than_0_4,
             zone: report.zone,
             replicas: has_responded.then(|| report.replicas.into_iter().map(|replica| (replica.id, replica)).collect()),
-            has_slow_disk: report.has_slow_disk,
+            is_demoted: report.has_slow_disk,
             has_client_cert_auth: report.has_client_cert_auth,
             is_stopping: report.is_stopping,
             spare_disk_bytes: report.spare_disk_bytes,
@@ -111,14 +113,17 @@ impl Survey {
         silent.map(|replica| (replica.member_id, follower.member_id)).collect()
     }
 
-    /// Whether a replica could lead without soon giving that up.
-    pub fn is_fit_to_lead(&self, replica: &Replica) -> bool {
-        let is_fit =
-            |it: &ReplicaReport| it.is_serving && it.failure.is_empty() && it.alarms.is_empty() && it.stall.is_empty();
-        self.report(replica).is_some_and(is_fit)
-            && !self.has_backlog(replica)
-            && !self.is_stopping(replica)
-            && !self.members[&replica.member_id].has_slow_disk
+    /// How well a voter that has the log could lead.
+    pub fn suitability(&self, replica: &Replica) -> Suitability {
+        let Some(report) = self.report(replica) else { return Suitability::Unreachable };
+        let works = report.failure.is_empty() && report.alarms.is_empty() && report.stall.is_empty();
+        if !works || !report.is_serving || report.has_backlog || self.is_stopping(replica) {
+            Suitability::Unfit
+        } else if self.members[&replica.member_id].is_demoted {
+            Suitability::Demoted
+        } else {
+            Suitability::Fit
+        }
     }
 
     /// Whether the keyspace has authentication on, or will once it is set up. `None` if no replica tells.

@@ -6,11 +6,11 @@ use crate::common::config::Config;
 use crate::common::error::Error;
 use crate::common::ids::KeyspaceId;
 use crate::fleet::alarms;
-use crate::fleet::monitor::SlowDisk;
 use crate::fleet::recovered::disqualification;
 use crate::fleet::replicas::Replicas;
 use crate::fleet::storage::ReplicaStorage;
 use crate::keyspace::Group;
+use crate::peer::Peers;
 use crate::raft;
 use crate::replica::Replica;
 use parking_lot::Mutex;
@@ -24,7 +24,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 pub(crate) struct ReplicaReporter {
     pub(in crate::fleet) replicas: Arc<Replicas>,
     pub(in crate::fleet) storage: Arc<ReplicaStorage>,
-    pub slow_disk: Arc<SlowDisk>,
     /// Set by the server.
     pub has_client_cert_auth: AtomicBool,
     pub strangers: Arc<Mutex<Vec<String>>>,
@@ -52,11 +51,13 @@ impl ReplicaReporter {
             last_log: self.shelved_log_end(&catalog, id),
             ..ReplicaReport::default()
         }));
-        let stop_notice = &self.replicas.cluster().peers().stop_notice;
+        let cluster = self.replicas.cluster();
+        let Peers { stop_notice, conditions, .. } = &**cluster.peers();
+        let is_demoted = conditions.verdict().is_some() || conditions.is_demoted(cluster.state.member);
         Ok(MemberReport {
             zone: self.storage.config.options.zone.clone().unwrap_or_default(),
             replicas,
-            has_slow_disk: self.slow_disk.is_recent() || self.replicas.cluster().is_disk_full(),
+            has_slow_disk: is_demoted || cluster.is_disk_full(),
             has_client_cert_auth: self.has_client_cert_auth.load(Ordering::Relaxed),
             spare_disk_bytes: self.spare_disk_bytes().map(|bytes| bytes + self.storage.trash.deleted_bytes(&catalog)),
             trash_entries: self.storage.trash.count_recovered(&catalog) as u32,

@@ -25,9 +25,11 @@ pub(crate) use permit::RebuildPermit;
 pub(crate) use pull::{Outgoing, PullServer, Puller, align_log, gap_before_log, pull};
 
 use crate::cluster::membership;
+use crate::cluster::successor::find_successor;
 use crate::common::config::{Config, EngineKind};
 use crate::common::error::Error;
 use crate::common::settings::Settings;
+use crate::condition::Suitability;
 use crate::env::Env;
 use crate::integrity::corruption::{self, HashComparison, HashRunner};
 use crate::integrity::rebuild::error::RebuildError;
@@ -206,9 +208,9 @@ impl IntegrityMonitor {
         let role = group.role();
         if role.is_leader {
             // The leader's data is copied to the others, so a quarantined member must not lead. A quarantined
-            // transferee passes leadership on in the same way.
-            let transferee = membership::transferee(group, &self.config).ok_or(Error::NoLeader)?;
-            group.transfer_leadership(transferee, membership::STEP_DOWN_TIMEOUT).await;
+            // successor passes leadership on in the same way.
+            let successor = find_successor(group, &self.config, Suitability::Unreachable).ok_or(Error::NoLeader)?;
+            group.transfer_leadership(successor, membership::STEP_DOWN_TIMEOUT).await;
             return Ok(());
         }
         let leader = role.leader.ok_or(Error::NoLeader)?;

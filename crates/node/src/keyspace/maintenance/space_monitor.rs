@@ -104,8 +104,8 @@ impl SpaceMonitor {
         let stored = usage.used_bytes + buffered_bytes;
         // The alarm's state is unknown until replay finishes, so leave it unchanged.
         let keeps_alarm = self.is_replaying && raised;
-        let has_capacity =
-            self.is_replaying || self.check_disk(usage.file_bytes, stored, raised || group.is_relieved())?;
+        let has_capacity = self.is_replaying
+            || self.check_disk(usage.file_bytes, stored, raised || group.storage_fault().is_some())?;
         group.space.record_disk_low(self.is_low);
         let has_memory = self.is_replaying || self.has_memory(raised);
         self.is_replaying &= self.state.applied().index < self.recovery_index;
@@ -122,8 +122,8 @@ impl SpaceMonitor {
         group.space.record_disk_exhausted(!has_capacity);
         let lacks_disk = group.is_disk_full() && group.full_disk_stops_writes().unwrap_or(raised);
         let disk_full = keeps_alarm || lacks_disk || !has_memory;
-        // A replica that is stuck on its full disk may never apply the alarm that it raised before it was relieved.
-        let may_be_raised = !disk_full && group.is_relieved() && group.is_apply_waiting();
+        // A replica that is stuck on its full disk may never apply the alarm that it raised before it became unfit.
+        let may_be_raised = !disk_full && group.storage_fault().is_some() && group.is_apply_waiting();
         let status = SpaceStatus { disk_full, used, raised: raised || may_be_raised };
         let Some(raise) = group.space.decide(status) else { return Ok(()) };
         let command = if raise { Command::AlarmActivate(alarm) } else { Command::AlarmDeactivate(alarm) };
@@ -131,7 +131,7 @@ impl SpaceMonitor {
             let resource = if has_memory { "disk space" } else { "memory for keys and leases" };
             tracing::error!("out of {resource}; raising NOSPACE and rejecting writes until some is freed");
             group.space.claim_alarm(None);
-        } else if group.is_relieved() {
+        } else if group.storage_fault().is_some() {
             tracing::info!("the other replicas have space; clearing NOSPACE");
         } else {
             tracing::info!(used, "space is available again; clearing NOSPACE");

@@ -51,7 +51,7 @@ pub(in crate::raft) struct RaftSample {
     pub is_committed: bool,
     /// When the latest append or heartbeat that a quorum has acknowledged was sent.
     pub acknowledged: Option<TokioInstant>,
-    /// Whether it is transferring its leadership, or is out of service.
+    /// Whether it is transferring its leadership, has gone silent, or is out of service.
     pub is_leaving: bool,
 }
 

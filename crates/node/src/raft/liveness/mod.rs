@@ -19,7 +19,7 @@ use leading::Leading;
 use parking_lot::Mutex;
 use quorate_core::MemberId;
 use quorate_proto::fleet_v1::{LedGroup, PulseAnswer};
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -38,6 +38,9 @@ pub(crate) struct Liveness {
     pub(super) leader_is_overdue: Notify,
     /// See [`RaftGroup::yield_elections`](super::RaftGroup::yield_elections).
     pub(super) yields_elections: AtomicBool,
+    pub(super) refuses_leadership: AtomicBool,
+    /// See [`RaftGroup::set_silent`](super::RaftGroup::set_silent).
+    pub(super) is_silent: AtomicBool,
 }
 
 impl Liveness {
@@ -96,10 +99,10 @@ impl Liveness {
         self.woken.notify_waiters();
     }
 
-    /// Whether this leader must send no appends, because it hears from no quorum. Otherwise its messages could prevent
-    /// a connected quorum from electing another.
+    /// Whether this leader must send no appends, because it hears from no quorum or its entries reach none. Otherwise
+    /// its messages could prevent a connected quorum from electing another.
     pub(super) fn is_muted(&self) -> bool {
-        self.as_leader(|leading| leading.is_muted) == Some(true)
+        self.is_silent.load(Ordering::Relaxed) || self.as_leader(|leading| leading.is_muted) == Some(true)
     }
 
     /// Whether replication to `member` may pause for long. Its next answer to a pulse then ends the pause.

@@ -185,7 +185,7 @@ impl Network {
     }
 
     fn encode_vote(&self, request: &VoteRequest<Types>) -> RpcResult<pb::VoteRequest> {
-        if self.liveness.yields_elections.load(Ordering::Relaxed) {
+        if self.liveness.yields_elections.load(Ordering::Relaxed) && request.leadership_transfer_from.is_none() {
             return Err(RPCError::Unreachable(Unreachable::from_string("this replica lets another one win")));
         }
         Ok(pb::VoteRequest { standing: self.standing(true)?, ..codec::vote_request_to_pb(request) })

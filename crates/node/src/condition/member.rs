@@ -1,0 +1,270 @@
+//! [`Conditions`]: what is common to the replicas of this member, and what its peers report of theirs.
+//!
+//! Each member judges only itself. Time is counted in checks, so a pause of the process never looks like a fault.
+
+use super::comparison::{Comparison, FLOOR_MICROS};
+use super::links::{Link, ProbeOutcome, Window, micros};
+use super::syncs::{SyncSample, Syncs};
+use super::{CHECKS_PER_ELECTION, Fault};
+use crate::common::ids::KeyspaceId;
+use parking_lot::Mutex;
+use quorate_core::MemberId;
+use quorate_proto::peer::{LinkState, MemberCondition};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+/// The faults of a member, the most serious first, each with the checks in a row that must show it.
+const ONSET_CHECKS: [(Fault, u32); 4] = [
+    // Finding it has taken about two election timeouts.
+    (Fault::DropsLargePackets, 1),
+    (Fault::Disconnected, 2 * CHECKS_PER_ELECTION),
+    (Fault::SlowDisk, 2 * CHECKS_PER_ELECTION),
+    // Longer than a slow round trip stays in its window.
+    (Fault::SlowLinks, 6 * CHECKS_PER_ELECTION),
+];
+
+/// The checks in a row that must not show a fault before it ends.
+const RECOVERY_CHECKS: u32 = 3 * CHECKS_PER_ELECTION;
+
+/// How long a member is given no leaderships after a fault has made it give one up.
+const DEMOTION: Duration = Duration::from_secs(600);
+
+/// An idle member cannot tell whether its disk has recovered, and assumes so after this time.
+const IDLE_DISK_MEMORY: Duration = Duration::from_secs(60);
+
+/// For how many election timeouts a peer's report counts.
+const REPORT_ELECTIONS: u32 = 3;
+
+/// What a peer that reports nothing is assumed to need for a write. It is generous, because all disks may be slow.
+const UNREPORTED_SYNC: Duration = Duration::from_millis(250);
+
+/// With more unfit replicas, the whole member reports itself unfit. The report has to fit in one packet.
+const UNFIT_KEYSPACES_MAX: usize = 64;
+
+pub(crate) struct Conditions {
+    me: MemberId,
+    election: Duration,
+    pub syncs: Syncs,
+    state: Mutex<State>,
+    /// Apart from `state`, because every call reads it.
+    verdict: Mutex<Option<Verdict>>,
+    /// The peers whose process seems to have ended.
+    gone: watch::Sender<BTreeSet<MemberId>>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Verdict {
+    pub fault: Fault,
+    /// See [`Condition::is_recovering`](super::Condition::is_recovering).
+    pub is_recovering: bool,
+}
+
+#[derive(Default)]
+struct State {
+    links: BTreeMap<MemberId, Link>,
+    own: OwnState,
+    sync: SyncSample,
+    scheduling: Window,
+    /// In the order of [`ONSET_CHECKS`].
+    symptoms: [Symptom; ONSET_CHECKS.len()],
+    demoted_at: Option<Instant>,
+}
+
+/// What the rest of the member contributes to a check.
+#[derive(Default)]
+pub(crate) struct OwnState {
+    /// Of the default keyspace.
+    pub voters: BTreeSet<MemberId>,
+    /// The keyspaces whose replica has a problem of its own.
+    pub unfit_keyspaces: Vec<u32>,
+    /// How much later than planned the check began.
+    pub lateness: Duration,
+    pub is_stopping: bool,
+    /// Writes then wait for space, whatever the disk's speed.
+    pub is_wal_full: bool,
+    /// An operator wants leaders in this member's zone, however distant it is.
+    pub is_in_leader_zone: bool,
+}
+
+/// Turns the results of single checks into a state that changes rarely.
+#[derive(Clone, Copy, Default)]
+struct Symptom {
+    is_fault: bool,
+    /// The checks in a row that have contradicted `is_fault`.
+    contradictions: u32,
+}
+
+impl Symptom {
+    fn observe(&mut self, is_shown: bool, onset_checks: u32) {
+        self.contradictions = if is_shown == self.is_fault { 0 } else { self.contradictions + 1 };
+        let needed = if self.is_fault { RECOVERY_CHECKS } else { onset_checks };
+        if self.contradictions >= needed {
+            *self = Self { is_fault: is_shown, contradictions: 0 };
+        }
+    }
+}
+
+impl Conditions {
+    pub fn new(me: MemberId, election: Duration) -> Self {
+        let (syncs, state, verdict, gone) = Default::default();
+        Self { me, election, syncs, state, verdict, gone }
+    }
+
+    /// The fault that all of this member's replicas share.
+    pub fn verdict(&self) -> Option<Verdict> {
+        *self.verdict.lock()
+    }
+
+    /// Whether a peer's replica of a keyspace is fit, and this member can use it. One that reports nothing is fit.
+    pub fn is_fit(&self, peer: MemberId, keyspace: KeyspaceId) -> bool {
+        let is_unfit = |it: &MemberCondition| it.is_unfit || it.unfit_keyspace_ids.contains(&keyspace.get());
+        self.state
+            .lock()
+            .links
+            .get(&peer)
+            .is_none_or(|link| !link.is_down && !link.drops_large_packets && !link.reported().is_some_and(is_unfit))
+    }
+
+    /// Records that a fault makes this member give up a leadership.
+    pub fn demote(&self) {
+        self.state.lock().demoted_at = Some(Instant::now());
+    }
+
+    /// Whether a fault has made a peer, or this member, give up a leadership lately.
+    pub fn is_demoted(&self, member: MemberId) -> bool {
+        let state = self.state.lock();
+        if member == self.me {
+            return state.is_demoted();
+        }
+        state.links.get(&member).and_then(Link::reported).is_some_and(|report| report.is_demoted)
+    }
+
+    /// Whether lost large packets keep this member from a majority of these voters, which can do without it.
+    pub fn drops_large_packets_to(&self, voters: &BTreeSet<MemberId>) -> bool {
+        let reports = self.reports(&self.state.lock());
+        Comparison { me: self.me, voters, reports: &reports }.drops_large_packets()
+    }
+
+    /// Judges this member. Call it [`CHECKS_PER_ELECTION`] times per election timeout.
+    pub fn check(&self, own: OwnState) {
+        let sync = self.syncs.sample();
+        let state = &mut *self.state.lock();
+        state.scheduling.record(own.lateness);
+        state.own = own;
+        state.sync = sync;
+        let reports = self.reports(state);
+        let comparison = Comparison { me: self.me, voters: &state.own.voters, reports: &reports };
+        let has_slow_disk = if state.own.is_wal_full || micros(sync.latest) <= FLOOR_MICROS {
+            Some(false)
+        } else if sync.age.is_zero() {
+            Some(comparison.has_slow_disk(micros(sync.latest), micros(self.election)))
+        } else {
+            (sync.age > IDLE_DISK_MEMORY).then_some(false)
+        };
+        let shown = [
+            Some(comparison.drops_large_packets()),
+            Some(comparison.is_disconnected()),
+            has_slow_disk,
+            Some(comparison.has_slow_links(state.own.is_in_leader_zone)),
+        ];
+        let mut verdicts = Vec::new();
+        for ((symptom, is_shown), (fault, onset_checks)) in state.symptoms.iter_mut().zip(shown).zip(ONSET_CHECKS) {
+            if let Some(is_shown) = is_shown {
+                symptom.observe(is_shown, onset_checks);
+            }
+            if symptom.is_fault {
+                verdicts.push(Verdict { fault, is_recovering: symptom.contradictions > 0 });
+            }
+        }
+        *self.verdict.lock() = verdicts.into_iter().min_by_key(|verdict| verdict.is_recovering);
+    }
+
+    /// The response to a probe from `peer`.
+    pub fn report_for(&self, peer: MemberId) -> MemberCondition {
+        let state = self.state.lock();
+        self.own_report(&state, |member| member == peer || state.own.voters.contains(&member))
+    }
+
+    fn own_report(&self, state: &State, includes_link: impl Fn(MemberId) -> bool) -> MemberCondition {
+        let unfit_keyspaces = &state.own.unfit_keyspaces;
+        let links = state.links.iter().filter(|(peer, _)| includes_link(**peer));
+        MemberCondition {
+            is_unfit: self.verdict().is_some() || state.own.is_stopping || unfit_keyspaces.len() > UNFIT_KEYSPACES_MAX,
+            unfit_keyspace_ids: unfit_keyspaces.iter().copied().take(UNFIT_KEYSPACES_MAX).collect(),
+            is_demoted: state.is_demoted(),
+            sync_micros: micros(state.sync.longest),
+            sync_age_micros: micros(state.sync.age),
+            scheduling_micros: micros(state.scheduling.slow()),
+            links: links.map(|(peer, link)| link.describe(*peer)).collect(),
+        }
+    }
+
+    fn reports(&self, state: &State) -> BTreeMap<MemberId, MemberCondition> {
+        let unreported = || MemberCondition { sync_micros: micros(UNREPORTED_SYNC), ..MemberCondition::default() };
+        let peers = state.links.iter().filter_map(|(peer, link)| {
+            let (_, report) = link.report.as_ref().filter(|(at, _)| at.elapsed() < self.election * REPORT_ELECTIONS)?;
+            Some((*peer, report.clone().unwrap_or_else(unreported)))
+        });
+        peers.chain([(self.me, self.own_report(state, |_| true))]).collect()
+    }
+
+    pub fn record_probe(&self, peer: MemberId, outcome: ProbeOutcome) {
+        self.state.lock().links.entry(peer).or_default().record(outcome);
+    }
+
+    /// How many probes in a row a peer has answered, and a slow one of their round trips.
+    pub fn answers(&self, peer: MemberId) -> (u64, Duration) {
+        self.state.lock().links.get(&peer).map(|link| (link.answers, link.round_trips.slow())).unwrap_or_default()
+    }
+
+    pub fn record_large_probe(&self, peer: MemberId, has_arrived: bool) {
+        if let Some(link) = self.state.lock().links.get_mut(&peer) {
+            link.drops_large_packets = !has_arrived;
+        }
+    }
+
+    /// Whether any link of this member or of `peer` drops large packets. The link between them then may as well.
+    pub fn may_drop_large_packets(&self, peer: MemberId) -> bool {
+        let state = self.state.lock();
+        let is_involved = |from: MemberId, to: u64| from == peer || to == peer.get() || to == self.me.get();
+        state.links.iter().any(|(from, link)| {
+            let mut reported = link.reported().into_iter().flat_map(|report| &report.links);
+            link.state() == LinkState::DropsLargePackets
+                || reported.any(|it| it.state() == LinkState::DropsLargePackets && is_involved(*from, it.member_id))
+        })
+    }
+
+    /// Records whether a peer has closed its connections, and refuses new ones.
+    pub fn set_gone(&self, peer: MemberId, is_gone: bool) {
+        self.gone.send_if_modified(|gone| {
+            // Only an addition is worth waking every replica for.
+            if !is_gone {
+                gone.remove(&peer);
+            }
+            is_gone && gone.insert(peer)
+        });
+    }
+
+    pub fn is_gone(&self, peer: MemberId) -> bool {
+        self.gone.borrow().contains(&peer)
+    }
+
+    /// Changes whenever another peer is gone.
+    pub fn watch_gone(&self) -> watch::Receiver<BTreeSet<MemberId>> {
+        self.gone.subscribe()
+    }
+
+    /// Forgets a peer that has left the cluster.
+    pub fn forget(&self, peer: MemberId) {
+        self.state.lock().links.remove(&peer);
+        self.set_gone(peer, false);
+    }
+}
+
+impl State {
+    fn is_demoted(&self) -> bool {
+        self.demoted_at.is_some_and(|at| at.elapsed() < DEMOTION)
+    }
+}
