@@ -80,6 +80,8 @@ pub use data_dir::replicas::KEYSPACES_DIR;
 pub use fleet::{DEFAULT_KEYSPACE, KeyspaceError, check_keyspace_name};
 pub use integrity::rebuild::SUSPECT_FILE;
 pub use integrity::verify::{DiskFault, Verified, VerifiedReplica, Verify, verify, verify_keyspaces, verify_with};
+#[doc(hidden)]
+pub use keyspace::serving;
 pub use keyspace::watch::{WatchControl, WatchCreate, WatchEvent, WatchMessage, WatchStream};
 pub use keyspace::{lease_clock, watch};
 #[cfg(feature = "encryption")]

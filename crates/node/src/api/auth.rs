@@ -76,6 +76,30 @@ impl Node {
         Ok(Caller::User { name: user, auth_revision: auth.revision() })
     }
 
+    /// The user of a token that is valid here, and the auth revision, for the member to which a call is forwarded. This
+    /// counts as a use of the token.
+    #[doc(hidden)]
+    pub fn vouch_for_token(&self, token: &TokenId) -> Option<(String, u64)> {
+        let state = &self.group().state;
+        let auth = self.auth();
+        Some((state.tokens.user(state.now(), token, &auth)?.to_string(), auth.revision()))
+    }
+
+    /// Registers a token again that has expired here while its client used it on the member that
+    /// [vouches](Self::vouch_for_token) for it. That member may be stale, so its auth revision must be this one's.
+    #[doc(hidden)]
+    pub fn revive_token(&self, token: TokenId, user: &str, auth_revision: u64) {
+        let state = &self.group().state;
+        let auth = self.auth();
+        if let Some(record) = auth.users().get(user)
+            && auth.enabled()
+            && auth.revision() == auth_revision
+            && state.tokens.user(state.now(), &token, &auth).is_none()
+        {
+            state.tokens.assign(state.now(), token, user, record.credentials_revision);
+        }
+    }
+
     /// Checks against the local auth state that this handle's caller may read every key in `range`.
     ///
     /// # Errors

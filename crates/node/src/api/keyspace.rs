@@ -1,6 +1,6 @@
 //! [`Keyspace`]: the handle for reading and writing data. It finds the replica for each call.
 
-use super::forward::{Effect, codec};
+use super::forward::{Effect, codec, execute_or_forward};
 use super::local::LocalKeyspace;
 use super::unexpected_reply;
 #[cfg(doc)]
@@ -12,6 +12,7 @@ use crate::common::error::Error;
 use crate::common::ids::KeyspaceId;
 use crate::data_dir::identity::keyspace_cluster_id;
 use crate::fleet::KeyspaceError;
+use crate::keyspace::serving::{Demand, Need, Others, Route};
 use crate::keyspace::validate;
 use crate::keyspace::watch::{WatchControl, WatchStream};
 use crate::lifecycle::Running;
@@ -29,8 +30,8 @@ use std::sync::Arc;
 /// Clones are cheap and share the keyspace. The handle has the permissions of the [`Node`] handle that it came from.
 /// The [`kv`](crate::kv) module has the options, and examples of transactions and watches.
 ///
-/// A call uses this member's replica if it has one that serves, and is otherwise forwarded to another member. The handle
-/// therefore works on any member, and while replicas move. It fails with [`Error::Stopped`] once the keyspace is deleted.
+/// A call uses this member's replica if it has one that is fit, and is otherwise forwarded to another member. The handle
+/// therefore works on any member, even a sick one, and while replicas move. It fails with [`Error::Stopped`] once the keyspace is deleted.
 ///
 /// For typed values, locks, elections and code that also runs against a remote cluster, see the `store` module.
 ///
@@ -68,9 +69,9 @@ impl Keyspace {
         &self.name
     }
 
-    /// Whether this member has a replica that serves. Otherwise, calls are forwarded.
+    /// Whether this member has a replica that is fit to serve. Otherwise, calls are forwarded.
     pub fn is_local(&self) -> bool {
-        self.local().is_some()
+        self.local_for(Need::Nothing).is_some()
     }
 
     /// A response header for the current revision.
@@ -116,10 +117,11 @@ impl Keyspace {
     /// deleted keys do not fit beside the index in [`Config::index_bytes_max`]. Some errors leave the outcome unknown;
     /// see [`Error`]. A write whose reply outgrew the limit while it was in flight fails with [`Error::Timeout`].
     pub async fn execute(&self, txn: Txn) -> Result<WithHeader<TxnReply>, Error> {
-        match self.local() {
-            Some(local) => local.execute(txn).await,
-            None => self.forward_txn(txn).await,
-        }
+        let effect = if txn.is_read_only() { Effect::Idempotent } else { Effect::Write };
+        let need = if txn.is_serializable() { Need::Nothing } else { Need::Quorum };
+        let copy = txn.clone();
+        let here = |local: LocalKeyspace| async move { local.execute(copy).await };
+        execute_or_forward(self.replica(), need, effect, here, || self.forward_txn(txn)).await
     }
 
     /// Reads a range from a single revision. The read is linearizable unless `request.serializable` is set. A large
@@ -130,9 +132,12 @@ impl Keyspace {
     /// Rejections of [`quorate_core::range`]; [`Error::AnswerTooLarge`], [`Error::TooManyAnswerBytes`];
     /// no leader or no quorum in time.
     pub async fn range(&self, request: RangeRequest) -> Result<WithHeader<RangeReply>, Error> {
-        if let Some(local) = self.local_for_read(request.serializable) {
-            return local.range(request).await;
-        }
+        let copy = request.clone();
+        let here = |local: LocalKeyspace| async move { local.range(copy).await };
+        self.read(request.serializable, here, || self.forward_range(request)).await
+    }
+
+    async fn forward_range(&self, request: RangeRequest) -> Result<WithHeader<RangeReply>, Error> {
         let WithHeader { header, mut body } = self.forward_txn(Txn::of(Op::Range(request))).await?;
         match body.responses.pop() {
             Some(OpReply::Range { reply, .. }) => Ok(WithHeader { header, body: reply }),
@@ -143,11 +148,12 @@ impl Keyspace {
     /// Opens a range for reading in chunks, all from one revision. For ranges that do not fit in memory.
     ///
     /// # Errors
-    /// As [`Keyspace::range`]. This is not forwarded, and fails with [`Error::NotSupportedForLearner`] unless the keyspace
-    /// [is local](Keyspace::is_local).
+    /// As [`Keyspace::range`]. This is not forwarded, and fails with [`Error::NotSupportedForLearner`] unless this
+    /// member has a replica.
     pub async fn range_chunks(&self, request: RangeRequest) -> Result<RangeReader, Error> {
         self.holders()?;
-        self.local_for_read(request.serializable).ok_or(Error::NotSupportedForLearner)?.range_chunks(request).await
+        let local = self.local_for_stale_read(request.serializable).or_else(|| self.replica());
+        local.ok_or(Error::NotSupportedForLearner)?.range_chunks(request).await
     }
 
     /// Discards history older than `revision`. With `physical`, waits until one replica has deleted the old data.
@@ -155,11 +161,12 @@ impl Keyspace {
     /// # Errors
     /// [`Rejection::Compacted`], [`Rejection::FutureRevision`]; as [`Keyspace::execute`].
     pub async fn compact(&self, revision: Revision, physical: bool) -> Result<WithHeader<()>, Error> {
-        if let Some(local) = self.local() {
-            return local.compact(revision, physical).await;
-        }
-        let call = Kind::Compact(CompactionRequest { revision: revision.get(), physical });
-        Ok(WithHeader { header: self.forward(call, Effect::Write).await?.header, body: () })
+        let here = |local: LocalKeyspace| async move { local.compact(revision, physical).await };
+        self.write(here, || async {
+            let call = Kind::Compact(CompactionRequest { revision: revision.get(), physical });
+            Ok(WithHeader { header: self.forward(call, Effect::Write).await?.header, body: () })
+        })
+        .await
     }
 
     /// Opens a watch stream, which delivers the messages of many watchers in a single order.
@@ -186,20 +193,56 @@ impl Keyspace {
         Self { caller, ..self.clone() }
     }
 
-    /// This member's replica of the keyspace `id`, if it serves writes and linearizable reads.
-    pub(super) fn find_serving(running: &Arc<Running>, id: KeyspaceId, caller: Caller) -> Option<LocalKeyspace> {
-        let replica = running.fleet.replicas.serving(id).filter(|replica| !replica.group.is_relieved())?;
+    /// Executes a write with `here` on this member's replica, or forwards it with `elsewhere`.
+    pub(super) fn write<T, H, E>(
+        &self,
+        here: impl FnOnce(LocalKeyspace) -> H,
+        elsewhere: impl FnOnce() -> E,
+    ) -> impl Future<Output = Result<T, Error>>
+    where
+        H: Future<Output = Result<T, Error>>,
+        E: Future<Output = Result<T, Error>>,
+    {
+        execute_or_forward(self.replica(), Need::Quorum, Effect::Write, here, elsewhere)
+    }
+
+    /// As [`Self::write`], for a read.
+    pub(super) async fn read<T, H, E>(
+        &self,
+        is_serializable: bool,
+        here: impl FnOnce(LocalKeyspace) -> H,
+        elsewhere: impl FnOnce() -> E,
+    ) -> Result<T, Error>
+    where
+        H: Future<Output = Result<T, Error>>,
+        E: Future<Output = Result<T, Error>>,
+    {
+        if let Some(local) = self.local_for_stale_read(is_serializable) {
+            return here(local).await;
+        }
+        let need = if is_serializable { Need::Nothing } else { Need::Quorum };
+        execute_or_forward(self.replica(), need, Effect::Idempotent, here, elsewhere).await
+    }
+
+    /// This member's replica of the keyspace `id`, if it is one that takes calls on keys and leases.
+    pub(super) fn find_replica(running: &Arc<Running>, id: KeyspaceId, caller: Caller) -> Option<LocalKeyspace> {
+        let replica = running.fleet.replicas.serving(id)?;
         Some(LocalKeyspace { running: running.clone(), replica, caller }).filter(|it| it.check_serves_data().is_ok())
     }
 
-    pub(super) fn local(&self) -> Option<LocalKeyspace> {
-        Self::find_serving(&self.running, self.id, self.caller.clone())
+    pub(super) fn replica(&self) -> Option<LocalKeyspace> {
+        Self::find_replica(&self.running, self.id, self.caller.clone())
     }
 
-    /// A learner of the default keyspace serves serializable reads, if it stores the data.
-    pub(super) fn local_for_read(&self, is_serializable: bool) -> Option<LocalKeyspace> {
-        let learner_has_data = !self.id.kind().is_in_catalog() && !self.running.group.state.is_catalog_only();
-        if is_serializable && learner_has_data { self.running_replica() } else { self.local() }
+    /// This member's replica, if it should serve a new call with this need.
+    pub(super) fn local_for(&self, need: Need) -> Option<LocalKeyspace> {
+        self.replica().filter(|local| local.route(Demand::embedded(need), Others::Untried) == Route::Here)
+    }
+
+    /// Every replica of the default keyspace that stores the data serves serializable reads, even a learner.
+    fn local_for_stale_read(&self, is_serializable: bool) -> Option<LocalKeyspace> {
+        let has_data = !self.id.kind().is_in_catalog() && !self.running.group.state.is_catalog_only();
+        if is_serializable && has_data { self.running_replica() } else { None }
     }
 
     /// This member's replica, whether it serves or not.

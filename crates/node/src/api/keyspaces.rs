@@ -251,15 +251,12 @@ impl Node {
         Err(KeyspaceError::NotServedHere { name: name.to_owned(), members })
     }
 
-    /// The members that execute the calls of this handle's keyspace, if they do so because its disk is full or hangs.
+    /// Moves the members whose replica of a keyspace has reported a fault to the end.
     #[doc(hidden)]
-    pub fn relieved_by(&self) -> Option<Vec<MemberId>> {
-        if !self.group().is_relieved() || self.rejects_as_learner() {
-            return None;
+    pub fn put_fit_replicas_first(&self, keyspace: &str, members: &mut [MemberId]) {
+        if let Some(id) = self.fleet().catalog().ok().and_then(|catalog| catalog.id_of(keyspace)) {
+            members.sort_by_key(|member| !self.running().group.peers().conditions.is_fit(*member, id));
         }
-        let mut members = self.fleet().catalog.holders(self.group().state.keyspace_id).ok()??;
-        members.retain(|member| *member != self.member_id());
-        Some(members)
     }
 
     /// Whether this member stores none of the default keyspace's keys and leases. A [`Keyspace`] then forwards requests on

@@ -1,10 +1,11 @@
 //! The lease methods of [`Keyspace`].
 
-use super::forward::Effect;
+use super::forward::{Effect, execute_or_forward};
 use super::local::LocalKeyspace;
 use super::unexpected_reply;
 use crate::api::{Keyspace, LeaseTimeToLive, WithHeader};
 use crate::common::error::Error;
+use crate::keyspace::serving::Need;
 use quorate_core::LeaseId;
 #[cfg(doc)]
 use quorate_core::Rejection;
@@ -32,7 +33,7 @@ pub struct LeaseRenewer {
 
 #[derive(Clone)]
 pub(super) enum Target {
-    /// For a [`Node`](crate::Node), which does not forward.
+    /// For a stream, which ends with its replica.
     Replica(LocalKeyspace),
     Keyspace(Keyspace),
 }
@@ -46,13 +47,22 @@ impl LeaseRenewer {
     ///
     /// # Errors
     /// The error for the first lease: [`Rejection::PermissionDenied`] if the caller may not write all of its keys;
-    /// [`Error::NotSupportedForLearner`]; no leader or no quorum in time. The renewer of a [`Node`](crate::Node) does not
-    /// forward, and fails with [`Error::TimeoutConnectionLost`] as soon as its replica is cut off from the leader.
+    /// [`Error::NotSupportedForLearner`]; no leader or no quorum in time.
     pub async fn renew(&self, ids: &[LeaseId]) -> Result<WithHeader<Vec<i64>>, Error> {
-        match &self.target {
-            Target::Replica(local) => local.renew_leases(ids).await,
-            Target::Keyspace(keyspace) => Box::pin(keyspace.renew_leases(ids)).await,
-        }
+        let local = match &self.target {
+            Target::Replica(local) => Some(local.clone()),
+            Target::Keyspace(keyspace) => keyspace.replica(),
+        };
+        let here = |local: LocalKeyspace| async move { local.renew_leases(ids).await };
+        let elsewhere = || async {
+            match &self.target {
+                Target::Replica(local) => local.forwarding().forward_renewal(ids).await,
+                Target::Keyspace(keyspace) => keyspace.forward_renewal(ids).await,
+            }
+        };
+        let need = Need::Renewal { is_overdue: false, is_electing: false };
+        // Boxed so that it does not enlarge the future of every idle stream.
+        Box::pin(execute_or_forward(local, need, Effect::Idempotent, here, elsewhere)).await
     }
 }
 
@@ -63,9 +73,11 @@ impl Keyspace {
     /// # Errors
     /// [`Rejection::LeaseExists`], [`Rejection::LeaseTtlTooLarge`]; as [`Keyspace::execute`].
     pub async fn lease_grant(&self, id: LeaseId, ttl_seconds: i64) -> Result<WithHeader<(LeaseId, i64)>, Error> {
-        if let Some(local) = self.local() {
-            return local.lease_grant(id, ttl_seconds).await;
-        }
+        let here = |local: LocalKeyspace| async move { local.lease_grant(id, ttl_seconds).await };
+        self.write(here, || self.forward_grant(id, ttl_seconds)).await
+    }
+
+    async fn forward_grant(&self, id: LeaseId, ttl_seconds: i64) -> Result<WithHeader<(LeaseId, i64)>, Error> {
         let call = Kind::LeaseGrant(LeaseGrantRequest { id: id.get(), ttl: ttl_seconds });
         let WithHeader { header, body } = self.forward(call, Effect::Write).await?;
         let lease = body.lease.unwrap_or_default();
@@ -77,11 +89,12 @@ impl Keyspace {
     /// # Errors
     /// [`Rejection::LeaseNotFound`]; as [`Keyspace::execute`].
     pub async fn lease_revoke(&self, id: LeaseId) -> Result<WithHeader<()>, Error> {
-        if let Some(local) = self.local() {
-            return local.lease_revoke(id).await;
-        }
-        let call = Kind::LeaseRevoke(LeaseRevokeRequest { id: id.get() });
-        Ok(WithHeader { header: self.forward(call, Effect::Write).await?.header, body: () })
+        let here = |local: LocalKeyspace| async move { local.lease_revoke(id).await };
+        self.write(here, || async {
+            let call = Kind::LeaseRevoke(LeaseRevokeRequest { id: id.get() });
+            Ok(WithHeader { header: self.forward(call, Effect::Write).await?.header, body: () })
+        })
+        .await
     }
 
     /// The lease's remaining TTL and, if requested, its keys.
@@ -89,9 +102,11 @@ impl Keyspace {
     /// # Errors
     /// No leader, or no response in time.
     pub async fn lease_time_to_live(&self, id: LeaseId, keys: bool) -> Result<WithHeader<LeaseTimeToLive>, Error> {
-        if let Some(local) = self.local() {
-            return local.lease_time_to_live(id, keys).await;
-        }
+        let here = |local: LocalKeyspace| async move { local.lease_time_to_live(id, keys).await };
+        self.read(false, here, || self.forward_time_to_live(id, keys)).await
+    }
+
+    async fn forward_time_to_live(&self, id: LeaseId, keys: bool) -> Result<WithHeader<LeaseTimeToLive>, Error> {
         let call = Kind::LeaseTimeToLive(LeaseTimeToLiveRequest { id: id.get(), keys });
         let WithHeader { header, body } = self.forward(call, Effect::Idempotent).await?;
         let lease = body.lease.unwrap_or_default();
@@ -110,7 +125,7 @@ impl Keyspace {
     /// # Errors
     /// Authentication is enabled and the caller is not a valid user.
     pub fn lease_renewer(&self) -> Result<LeaseRenewer, Error> {
-        if let Some(local) = self.local() {
+        if let Some(local) = self.local_for(Need::Quorum) {
             local.auth().check_user(&self.caller)?;
         }
         Ok(LeaseRenewer { target: Target::Keyspace(self.clone()) })
@@ -131,21 +146,16 @@ impl Keyspace {
     /// [`Rejection::PermissionDenied`] unless the caller may read every key that has a lease; no leader or no quorum in
     /// time.
     pub async fn leases(&self) -> Result<WithHeader<Vec<LeaseId>>, Error> {
-        if let Some(local) = self.local() {
-            return local.leases().await;
-        }
+        let here = |local: LocalKeyspace| async move { local.leases().await };
+        self.read(false, here, || self.forward_leases()).await
+    }
+
+    async fn forward_leases(&self) -> Result<WithHeader<Vec<LeaseId>>, Error> {
         let WithHeader { header, body } = self.forward(Kind::Leases(LeaseLeasesRequest {}), Effect::Idempotent).await?;
         Ok(WithHeader { header, body: body.lease_ids.into_iter().map(LeaseId::new).collect() })
     }
 
-    async fn renew_leases(&self, ids: &[LeaseId]) -> Result<WithHeader<Vec<i64>>, Error> {
-        if let Some(local) = self.local() {
-            match local.renew_leases(ids).await {
-                // This replica is cut off from the leader, which another may still reach.
-                Err(Error::TimeoutConnectionLost) => {}
-                outcome => return outcome,
-            }
-        }
+    async fn forward_renewal(&self, ids: &[LeaseId]) -> Result<WithHeader<Vec<i64>>, Error> {
         let ids = ids.iter().take(LeaseRenewer::BATCH_MAX).map(|id| id.get()).collect();
         let WithHeader { header, body } = self.forward(Kind::LeaseRenew(LeaseIds { ids }), Effect::Idempotent).await?;
         Ok(WithHeader { header, body: body.ttl_seconds })

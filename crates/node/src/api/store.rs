@@ -3,10 +3,12 @@
 use super::forward::Effect;
 use super::{unexpected_reply, wire};
 use crate::api::kv::{self, WatchError};
+use crate::api::local::LocalKeyspace;
 use crate::api::{Keyspace, Node, QuotaUsage, TemporaryNode, WithHeader};
 use crate::common::error::Error;
 use crate::env::in_real_time;
 use crate::fleet::KeyspaceError;
+use crate::keyspace::serving::Need;
 use crate::snapshot::archive_reader::ArchiveRefusal;
 use futures::future::BoxFuture;
 use quorate_client::store::provider::{HistoryPage, Outcome, Provider, Queue, Renewals, WatchFeed, error_from_status};
@@ -183,11 +185,13 @@ impl Provider for Embedded {
 
     fn archive_diff(&self, request: DiffRequest) -> Outcome<'_, DiffResponse> {
         let read = self.call(false, async move {
-            if let Some(local) = self.keyspace.local() {
-                return local.archive_diff(request).await;
-            }
-            let reply = self.keyspace.forward(Kind::ArchiveDiff(request), Effect::Idempotent).await?.body;
-            Ok(reply.archive_diff.ok_or(ArchiveRefusal(reply.archive_refusal)))
+            let call = Kind::ArchiveDiff(request.clone());
+            let here = |local: LocalKeyspace| async move { local.archive_diff(request).await };
+            let elsewhere = || async {
+                let reply = self.keyspace.forward(call, Effect::Idempotent).await?.body;
+                Ok(reply.archive_diff.ok_or(ArchiveRefusal(reply.archive_refusal)))
+            };
+            self.keyspace.read(false, here, elsewhere).await
         });
         Box::pin(async {
             read.await?
@@ -197,16 +201,17 @@ impl Provider for Embedded {
 
     fn revision_at(&self, time_millis: u64) -> Outcome<'_, i64> {
         self.call(false, async move {
-            Ok(match self.keyspace.local() {
-                Some(local) => local.revision_at(time_millis).await?.revision,
-                None => self.keyspace.forward(Kind::RevisionAt(time_millis), Effect::Idempotent).await?.body.revision,
-            })
+            let here = |local: LocalKeyspace| async move { Ok(local.revision_at(time_millis).await?.revision) };
+            let elsewhere = || async {
+                Ok(self.keyspace.forward(Kind::RevisionAt(time_millis), Effect::Idempotent).await?.body.revision)
+            };
+            self.keyspace.read(false, here, elsewhere).await
         })
     }
 
     fn free_bytes(&self) -> Outcome<'_, Option<u64>> {
         self.call(false, async {
-            let usage = self.keyspace.local().map(|local| QuotaUsage::of(local.group()));
+            let usage = self.keyspace.local_for(Need::Nothing).map(|local| QuotaUsage::of(local.group()));
             let limited = usage.filter(|usage| usage.limit_bytes > 0);
             Ok(limited.map(|usage| usage.limit_bytes.saturating_sub(usage.used_bytes)))
         })

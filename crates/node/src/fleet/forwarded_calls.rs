@@ -65,6 +65,13 @@ impl ForwardedCalls {
         self.failed_at.lock().insert(member, Instant::now());
     }
 
+    /// Puts `member` before the rest of `members`, which were slower to answer or did not.
+    pub fn prefer(&self, member: MemberId, members: &[MemberId]) {
+        let mut failed_at = self.failed_at.lock();
+        failed_at.extend(members.iter().map(|other| (*other, Instant::now())));
+        failed_at.remove(&member);
+    }
+
     /// The member that failed most recently comes last. Otherwise, each member prefers another replica.
     pub fn in_order_of_preference(&self, mut members: Vec<MemberId>) -> Vec<MemberId> {
         let mut failed_at = self.failed_at.lock();

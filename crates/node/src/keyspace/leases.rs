@@ -33,13 +33,6 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(300);
 const CHECKPOINTS_MAX: usize = 1000;
 const CHECKPOINT_BATCH_DELAY: Duration = Duration::from_millis(500);
 
-/// A replica is cut off if its leader has been silent for this much of an election timeout, and no election has reached
-/// it. Connected replicas begin one within 130%. The holder of a 5 s lease has just enough time left to try elsewhere.
-const CUT_OFF_PERCENT: u32 = 150;
-
-/// How often a waiting renewal checks for that, per election timeout.
-const CUT_OFF_CHECKS_PER_ELECTION: u32 = 10;
-
 /// Creates the lease clock's time source. Every wait in the driver is shorter than the gap allowed here.
 ///
 /// The shortest lease has an election timeout left when it is renewed, so the time stops sooner than that.
@@ -53,36 +46,12 @@ impl Group {
     ///
     /// Every attempt renews all of `ids`, so a lease awaiting revocation does not starve those behind it, and no TTL is
     /// reported long after its renewal.
-    ///
-    /// Fails early if this replica is cut off, because the lease goes on ageing at a leader that others can reach. The
-    /// error is not [`Error::NoLeader`], on which etcd's Go client gives up the leases of callers that require one.
     pub(crate) async fn lease_renew(&self, ids: &[LeaseId]) -> Result<Vec<i64>, Error> {
-        let renewal = self.retry_at_leader(|_, is_local| async move {
+        self.retry_at_leader(|_, is_local| async move {
             let ttls = if is_local { self.renew_as_leader(ids).await? } else { self.lease_forwarder.renew(ids).await };
             (!ttls.is_empty()).then_some(ttls)
-        });
-        tokio::select! {
-            biased;
-            ttls = renewal => ttls,
-            () = self.wait_until_cut_off() => Err(Error::TimeoutConnectionLost),
-        }
-    }
-
-    /// Takes two checks in a row, so that a process that was paused first reads the messages that wait for it.
-    async fn wait_until_cut_off(&self) {
-        let mut checks = 0;
-        while checks < 2 {
-            tokio::time::sleep(self.options.raft.election / CUT_OFF_CHECKS_PER_ELECTION).await;
-            checks = if self.is_cut_off() { checks + 1 } else { 0 };
-        }
-    }
-
-    /// An election does not count. Its winner restarts every deadline, so a renewal can wait for it.
-    fn is_cut_off(&self) -> bool {
-        let silence_max = self.options.raft.election * CUT_OFF_PERCENT / 100;
-        // Behind a one-way firewall, the leader's heartbeats still arrive.
-        self.leader_silence().is_some_and(|silence| silence > silence_max)
-            || self.role().leader.is_some_and(|leader| self.peers().is_silent(leader))
+        })
+        .await
     }
 
     /// Renews `ids` after one quorum round. The TTLs stop before the first lease that has expired but is not yet
@@ -244,7 +213,7 @@ impl Group {
                 let _ = tokio::time::timeout(Duration::from_millis(50), role.changed()).await;
             }
         };
-        match tokio::time::timeout(self.options.read_timeout, attempt).await {
+        match tokio::time::timeout_at(super::attempt::deadline(self.options.read_timeout), attempt).await {
             Ok(result) => result,
             Err(_elapsed) => Err(if self.role().leader.is_some() { Error::Timeout } else { Error::NoLeader }),
         }

@@ -22,6 +22,7 @@ mod read_index;
 mod relief;
 mod replay;
 mod resources;
+pub mod serving;
 mod state;
 mod tokens;
 pub(crate) mod validate;
@@ -62,6 +63,7 @@ use quorate_wal::GroupLog;
 use quota::Space;
 use read_index::ReadIndex;
 use replay::ReplayWriteBack;
+use serving::{Attempt, Outage, attempt};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -112,6 +114,7 @@ pub(crate) struct Group {
     reads: ReadIndex,
     lease_forwarder: LeaseForwarder,
     proposal_memory: ProposalMemory,
+    pub(crate) outage: Arc<Outage>,
     pub(crate) space: Space,
     pub(crate) log: GroupLog,
     pub(crate) archive_hold: ArchiveHold,
@@ -170,6 +173,7 @@ impl Group {
         let role = raft.role();
         let (proposals, local) = mpsc::channel(options.waiting_max);
         let (forwarded, forwarded_receiver) = mpsc::channel(FORWARDED_MAX);
+        let outage = Arc::new(Outage::default());
         let proposer = Proposer {
             state: state.clone(),
             raft: raft.clone(),
@@ -179,6 +183,8 @@ impl Group {
             retries,
             retry_sender,
             role: role.clone(),
+            outage: outage.clone(),
+            election: options.raft.election,
             give_up_after: options.write_timeout * 2,
             early_commit: options.early_commit,
         };
@@ -200,6 +206,7 @@ impl Group {
             reads,
             lease_forwarder,
             proposal_memory,
+            outage,
             space,
             log,
             archive_hold: ArchiveHold::default(),
@@ -278,18 +285,27 @@ impl Group {
         command: Command,
         copied_bytes: usize,
     ) -> Result<Written, Error> {
+        let deadline = attempt::deadline(self.options.write_timeout);
         if *caller == Caller::Anonymous || self.state.store.auth().enabled() {
-            return self.write_once(caller, command, copied_bytes).await;
+            return self.write_once(caller, command, copied_bytes, deadline).await;
         }
-        match self.write_once(caller, command.clone(), copied_bytes).await {
+        match self.write_once(caller, command.clone(), copied_bytes, deadline).await {
             // Auth was enabled after the command was proposed without its caller. This member has now applied that
             // change, and a rejected command has no effect, so it is safe to retry.
-            Err(Error::Rejected(Rejection::UserEmpty)) => self.write_once(caller, command, copied_bytes).await,
+            Err(Error::Rejected(Rejection::UserEmpty)) => {
+                self.write_once(caller, command, copied_bytes, deadline).await
+            }
             outcome => outcome,
         }
     }
 
-    async fn write_once(&self, caller: &Caller, command: Command, copied_bytes: usize) -> Result<Written, Error> {
+    async fn write_once(
+        &self,
+        caller: &Caller,
+        command: Command,
+        copied_bytes: usize,
+        deadline: Instant,
+    ) -> Result<Written, Error> {
         if let Some(error) = self.state.failure() {
             return Err(error);
         }
@@ -306,16 +322,17 @@ impl Group {
         let began = Instant::now();
         let _memory = match self.proposal_memory.try_reserve(memory_bytes) {
             Some(memory) => memory,
-            None => Box::pin(self.wait_for_memory(memory_bytes)).await?,
+            None => Box::pin(self.wait_for_memory(memory_bytes, deadline)).await?,
         };
         let (reply, outcome) = oneshot::channel();
         let caller = self.caller_in_log(caller);
         let needs_data = is_on_user_data(&command) && !matches!(command, Command::LeaseCheckpoint { .. });
-        if self.proposals.try_send(Proposal { caller, command, bytes: cost as usize, reply }).is_err() {
+        let proposal = Proposal { caller, command, bytes: cost as usize, attempt: Attempt::current(), reply };
+        if self.proposals.try_send(proposal).is_err() {
             return Err(Error::TooManyWaiting);
         }
-        let timeout = self.options.write_timeout + crate::env::large_values::extra_timeout(cost as usize);
-        let result = match tokio::time::timeout(timeout, in_real_time(self.state.env.as_ref(), outcome)).await {
+        let deadline = deadline + crate::env::large_values::extra_timeout(cost as usize);
+        let result = match tokio::time::timeout_at(deadline, in_real_time(self.state.env.as_ref(), outcome)).await {
             Ok(Ok(result)) => result,
             Ok(Err(_dropped)) => Err(self.state.failure().unwrap_or(Error::Stopped)),
             Err(_elapsed) => Err(self.timeout_error()),
@@ -350,11 +367,11 @@ impl Group {
     }
 
     /// Waits for room among the proposals in flight. After any error, nothing has been proposed.
-    async fn wait_for_memory(&self, bytes: usize) -> Result<Reserved<'_>, Error> {
+    async fn wait_for_memory(&self, bytes: usize, deadline: Instant) -> Result<Reserved<'_>, Error> {
         let began = Instant::now();
         let timeout = self.options.write_timeout;
         let reserve = in_real_time(self.state.env.as_ref(), self.proposal_memory.reserve(bytes));
-        let reserved = tokio::time::timeout(timeout, reserve).await;
+        let reserved = tokio::time::timeout_at(deadline, reserve).await;
         // The room became free because other writes have timed out. This one must not take as long again.
         if began.elapsed() > timeout / 2 && !self.has_leader() {
             return Err(Error::NoLeader);
@@ -378,11 +395,13 @@ impl Group {
     pub(crate) async fn linearize(&self) -> Result<(), Error> {
         self.check_not_held()?;
         let began = Instant::now();
-        let index = in_real_time(self.state.env.as_ref(), self.reads.request()).await;
+        let deadline = attempt::deadline(self.options.read_timeout);
+        let index = tokio::time::timeout_at(deadline, in_real_time(self.state.env.as_ref(), self.reads.request()));
+        let index = index.await.unwrap_or(Err(Error::Timeout));
         let confirmed = Instant::now();
         stages::record(Stage::ReadIndex, confirmed - began);
         let index = index?;
-        let applied = tokio::time::timeout(self.options.read_timeout, self.state.wait_readable(index)).await;
+        let applied = tokio::time::timeout_at(deadline, self.state.wait_readable(index)).await;
         stages::record(Stage::Apply, confirmed.elapsed());
         applied.unwrap_or(Err(Error::TimeoutWaitAppliedIndex))
     }

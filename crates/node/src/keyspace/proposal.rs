@@ -1,5 +1,6 @@
 //! The commands that wait for the proposer, and their order.
 
+use super::serving::Attempt;
 use super::waiters::Outcome;
 use crate::common::fair_share::SMALL_BYTES_MAX;
 use bytes::Bytes;
@@ -13,6 +14,8 @@ pub(super) struct Proposal {
     pub command: Command,
     /// An upper bound on its encoded size.
     pub bytes: usize,
+    /// Set if its caller may withdraw it, to have another replica execute it.
+    pub attempt: Option<Attempt>,
     pub reply: oneshot::Sender<Outcome>,
 }
 
@@ -82,7 +85,7 @@ mod tests {
         let start = Bytes::from(key.to_string());
         let range = if key == '*' { KeyRange::From { start } } else { KeyRange::Single(start) };
         let command = Command::Txn(Txn::of(Op::DeleteRange(DeleteRange { range, prev_kv: false })));
-        Proposal { caller: Caller::Anonymous, command, bytes: kib << 10, reply: oneshot::channel().0 }
+        Proposal { caller: Caller::Anonymous, command, bytes: kib << 10, attempt: None, reply: oneshot::channel().0 }
     }
 
     #[test]

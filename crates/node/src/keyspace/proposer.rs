@@ -2,8 +2,12 @@
 //!
 //! Queued commands form one batch, and the leader combines the batches of all members into one log entry. Commands that
 //! arrive while the pipeline has no room, or while the keyspace waits for its turn, form the next entry.
+//!
+//! While the replica is out of touch with a leader, the writes of clients stay in the queue, from where they can still be
+//! [withdrawn](super::serving::Attempt).
 
 use super::proposal::{Proposal, let_small_commands_overtake};
+use super::serving::Outage;
 use super::state::GroupState;
 use super::waiters::{Mark, Ready};
 use crate::common::fair_share::{Bulk, SMALL_BYTES_MAX, STEP_BYTES, Turn};
@@ -52,6 +56,8 @@ pub(super) struct Proposer {
     pub retries: mpsc::UnboundedReceiver<Ready>,
     pub retry_sender: mpsc::UnboundedSender<Ready>,
     pub role: watch::Receiver<Role>,
+    pub outage: Arc<Outage>,
+    pub election: Duration,
     /// The longest that any caller waits for a command.
     pub give_up_after: Duration,
     /// Whether this member, as a leader, lets followers commit their writes before it does.
@@ -81,7 +87,9 @@ impl Proposer {
         let mut own_first = false;
         loop {
             let mut next = NextEntry::default();
-            if dequeued.is_empty() && !self.wait(&mut dequeued, &mut next).await {
+            let has_work = dequeued.iter().any(|proposal| proposal.attempt.is_none())
+                || !dequeued.is_empty() && !self.holds_back_clients();
+            if !has_work && !self.wait(&mut dequeued, &mut next).await {
                 return;
             }
             // Commands accumulate while all slots are taken, which is what forms batches.
@@ -103,15 +111,24 @@ impl Proposer {
         Some(turn.excluding(self.raft.transit_time()))
     }
 
-    /// Waits for work. Returns false if the group has been dropped.
+    /// Whether a write that is encoded now would only be left in doubt.
+    fn holds_back_clients(&self) -> bool {
+        let has_no_leader = self.role.borrow().leader.is_none();
+        has_no_leader || self.outage.has_lasted(self.election, &self.role)
+    }
+
+    /// Waits for work, or until the `dequeued` commands may no longer be held back. Returns false if the group has been dropped.
     async fn wait(&mut self, dequeued: &mut VecDeque<Proposal>, next: &mut NextEntry) -> bool {
+        let pause = async { tokio::time::sleep(Backoff::URGENT.delay()).await };
         tokio::select! {
-            proposal = self.local.recv() => match proposal {
+            proposal = self.local.recv(), if dequeued.len() < BATCH_COMMANDS_MAX => match proposal {
                 Some(proposal) => dequeued.push_back(proposal),
                 None => return false,
             },
             Some(forwarded) = self.forwarded.recv() => next.push_forwarded(forwarded),
             Some(ready) = self.retries.recv() => next.push_own(ready),
+            Ok(()) = self.role.changed(), if !dequeued.is_empty() => {}
+            () = pause, if !dequeued.is_empty() => {}
         }
         true
     }
@@ -144,15 +161,23 @@ impl Proposer {
         {
             dequeued.push_back(proposal);
         }
+        // A command whose client has gone can be dropped, because it was never sent.
+        dequeued.retain(|proposal| !proposal.reply.is_closed());
+        let mut held_back = VecDeque::new();
+        if !dequeued.is_empty() && self.holds_back_clients() {
+            (held_back, *dequeued) = dequeued.drain(..).partition(|proposal| proposal.attempt.is_some());
+        }
         if let Some(ready) = self.encode(dequeued, next.bytes_max.saturating_sub(next.bytes)) {
             next.push_own(ready);
+        }
+        // Otherwise they are dropped, and their callers report the failure.
+        if !held_back.is_empty() && self.state.failure().is_none() {
+            dequeued.append(&mut held_back);
         }
     }
 
     /// Encodes the dequeued commands as one batch and registers their waiters.
     fn encode(&self, dequeued: &mut VecDeque<Proposal>, bytes_max: usize) -> Option<Ready> {
-        // A command whose client has gone can be dropped, because it was never sent.
-        dequeued.retain(|proposal| !proposal.reply.is_closed());
         if dequeued.is_empty() || bytes_max == 0 {
             return None;
         }
@@ -161,11 +186,18 @@ impl Proposer {
         let mut encoder = BatchEncoder::new(self.state.member, first_seq);
         let mut waiters = Vec::with_capacity(dequeued.len());
         while let Some(proposal) = dequeued.pop_front() {
+            // INVARIANT(withdrawn-unsent): the batch outlives its callers, so the command cannot be taken back from here on.
+            if proposal.attempt.is_some_and(|attempt| !attempt.claim()) {
+                continue;
+            }
             large_values::run(proposal.bytes, || encoder.push(&proposal.caller, &proposal.command));
             waiters.push(proposal.reply);
             if encoder.len_bytes() >= bytes_max || rarely!(SmallBatch) {
                 break;
             }
+        }
+        if waiters.is_empty() {
+            return None;
         }
         let ready = Ready { first_seq, body: encoder.finish() };
         self.state.waiters.register(&ready, waiters, Instant::now() + self.give_up_after);
@@ -423,6 +455,8 @@ mod tests {
                 retries,
                 retry_sender,
                 role: watch::channel(Role { leader: None, is_leader: false, stopped, ..group.role() }).1,
+                outage: group.outage.clone(),
+                election: group.options.raft.election,
                 give_up_after: Duration::from_secs(60),
                 early_commit: true,
             };

@@ -1,7 +1,7 @@
 //! The in-memory table of auth tokens, keyed by digest.
 //!
 //! Tokens are assigned through the log, so every member knows every token. Each use extends a token's deadline on the
-//! member that served it.
+//! member that served it, and on the one that forwarded it.
 
 use parking_lot::Mutex;
 use quorate_core::AuthState;
@@ -43,7 +43,7 @@ impl Tokens {
     }
 
     /// Registers a token.
-    pub(super) fn assign(&self, now: Duration, id: TokenId, user: &str, credentials_revision: u64) {
+    pub(crate) fn assign(&self, now: Duration, id: TokenId, user: &str, credentials_revision: u64) {
         let mut table = self.table.lock();
         table.drop_unused_since(now.saturating_sub(self.ttl));
         table.insert(id, Token { user: user.into(), credentials_revision, used: now });

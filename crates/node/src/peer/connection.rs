@@ -33,6 +33,9 @@ const PENDING_REQUESTS_MAX: usize = 8192;
 /// Maximum requests per write.
 const WRITE_BATCH: usize = 256;
 
+/// For how many idle timeouts a silent connection stays open to deliver forwarded writes. Their callers give up sooner.
+const LINGER_TIMEOUTS: u32 = 10;
+
 const CLOSED_IN_HANDSHAKE: &str = "it closed the connection during the handshake, as a member does until it has joined";
 
 /// A connection to a member.
@@ -78,6 +81,8 @@ impl Connection {
 struct PendingRequest {
     sent_at: Instant,
     bytes: usize,
+    /// Whether it forwards writes, which cannot be sent again.
+    is_write: bool,
     responder: oneshot::Sender<Result<PeerResponse, PeerError>>,
 }
 
@@ -245,11 +250,12 @@ async fn write_requests(
             }
             let wal_position = std::mem::take(&mut wal_position);
             let chunk = if let PeerRequest::SnapshotChunk(chunk) = &request { Some(chunk) } else { None };
+            let is_write = matches!(request, PeerRequest::Forward(_));
             let may_compress = compressed.includes(chunk);
             let request = pb::Request { id: next_id, group: group.get(), kind: Some(request), wal_position };
             let before = out.len();
             frame::encode_compressed(&request, may_compress, &mut out);
-            pending.lock().insert(next_id, PendingRequest { sent_at, bytes: out.len() - before, responder });
+            pending.lock().insert(next_id, PendingRequest { sent_at, bytes: out.len() - before, is_write, responder });
             next_id += 1;
         }
         // If the peer is unreachable, the kernel would keep retransmitting for minutes.
@@ -297,6 +303,7 @@ async fn read_responses(
 ) {
     let mut last_activity = Instant::now();
     let mut timeout = idle_timeout;
+    let mut must_linger = false;
     loop {
         let has_pending = !pending.lock().is_empty();
         let response = tokio::select! {
@@ -331,6 +338,7 @@ async fn read_responses(
                     patience = ?timeout,
                     "peer timed out with requests pending; closing connection"
                 );
+                must_linger = pending.lock().values().any(|request| request.is_write);
                 break;
             }
         };
@@ -351,6 +359,12 @@ async fn read_responses(
     closed.notify_waiters();
     closed.notify_one();
     fail_pending(&pending);
+    if must_linger {
+        // After a short outage the kernel delivers what it still has. If the socket were closed, the first response would
+        // reset the connection and discard the rest. The callers learn their results from the log.
+        let until_end = async { while reader.next::<pb::Response>().await.is_ok() {} };
+        let _ = tokio::time::timeout(idle_timeout * LINGER_TIMEOUTS, until_end).await;
+    }
 }
 
 /// Excludes abandoned requests. Otherwise retries would keep extending the timeout of a dead connection.
@@ -509,7 +523,7 @@ mod tests {
             // Idle time before the request does not count.
             tokio::time::sleep(idle * 9 / 10).await;
             let (responder, mut outcome) = oneshot::channel();
-            pending.lock().insert(1, PendingRequest { sent_at: Instant::now(), bytes, responder });
+            pending.lock().insert(1, PendingRequest { sent_at: Instant::now(), bytes, is_write: false, responder });
             tokio::time::sleep(idle * 9 / 10 + transfer_time(bytes)).await;
             assert!(outcome.try_recv().is_err(), "the timeout has not expired yet");
             assert!(matches!(outcome.await, Ok(Err(PeerError::Lost))));

@@ -16,7 +16,7 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 pub use keyspace_ca::KeyspaceCa;
 pub use passwords::{Passwords, imported};
 use std::sync::Arc;
-pub use tokens::Tokens;
+pub use tokens::{Tokens, simple_token_id};
 
 /// Marks a request that came through a gateway or proxy. As in etcd, such a request is not authenticated by the client
 /// certificate's common name.

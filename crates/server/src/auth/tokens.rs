@@ -3,10 +3,12 @@
 //! A simple token is 16 random letters plus the log index at which it was assigned, so that a lagging member knows
 //! which index to wait for. Members store only a digest of the letters. A JWT is validated by its signature alone.
 
+use super::Credentials;
 use super::jwt::Jwt;
 use crate::config::TokenKind;
 use crate::error::StartError;
 use crate::request::status::{rejected, status};
+use http::HeaderMap;
 use quorate_core::auth::TokenId;
 use quorate_core::{AuthState, Caller, LogIndex, Rejection};
 use quorate_node::{Error, Header, Node};
@@ -76,6 +78,14 @@ impl Tokens {
             Self::Jwt(jwt) => jwt.caller(token, keyspace_claim(node).as_deref()).ok_or_else(invalid),
         }
     }
+}
+
+/// The ID that a request's token has if it is a simple one.
+pub fn simple_token_id(headers: &HeaderMap) -> Option<TokenId> {
+    let Credentials::Token(token) = Credentials::of(headers, None) else { return None };
+    let token = token.to_str().ok()?;
+    let (secret, _index) = token.strip_prefix("Bearer ").unwrap_or(token).split_once('.')?;
+    Some(token_id(secret))
 }
 
 /// Not the name, because a token must not be valid in a later keyspace of the same name.

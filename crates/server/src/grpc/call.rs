@@ -1,15 +1,13 @@
 //! The requests and responses that the layers exchange.
 
 use super::context::RequestContext;
-use super::routing::Selected;
+use super::routing::{Plan, Selected, Stay};
 use super::{Budget, Encoding, MessageReader, OVERHEAD_BYTES, SharedState, Source, timeout};
 use crate::auth::Credentials;
 use crate::request::connection::{Connection, Remote};
-use crate::request::headers::REQUIRES_LEADER_HEADER;
 use crate::request::limits::Limiter;
 use crate::request::method::Method;
 use crate::request::readiness::NotReady;
-use crate::request::status::status;
 use crate::telemetry::audit::Requester;
 use crate::telemetry::metrics::client_api_minor;
 use crate::telemetry::traces::CallSpan;
@@ -17,15 +15,17 @@ use crate::transport::InlineExecutor;
 use bytes::Bytes;
 use http::Request;
 use std::sync::Arc;
-use tokio::time::Instant;
 use tonic::Status;
 
 /// A call whose headers have been parsed and whose body has not been read.
 pub struct Call {
     pub ctx: RequestContext,
     pub method: Method,
-    /// Whether the client set `hasleader`, so that the call must fail when there is no leader.
-    pub requires_leader: bool,
+    pub plan: Plan,
+    /// Set if routing has found that nobody here can serve the call. It is then only counted and audited.
+    pub refusal: Option<Box<Status>>,
+    /// Set if the call can be withdrawn while it waits.
+    pub stay: Option<Stay>,
     /// Whether the client reports an API version before etcd 3.6.
     pub is_old_client: bool,
     pub encoding: Encoding,
@@ -38,48 +38,51 @@ pub struct Call {
 
 impl Call {
     /// Parses the headers of a request that this member executes, in the default keyspace unless one is `selected`.
+    /// Takes only the body, so that the request can be routed again.
     pub fn parse(
         shared: &Arc<SharedState>,
-        method: Method,
+        plan: Plan,
         selected: Option<Selected>,
+        refusal: Option<Box<Status>>,
         budget: Arc<Budget>,
-        request: Request<Source>,
+        request: &mut Request<Source>,
     ) -> Box<Self> {
-        let (mut head, body) = request.into_parts();
-        let api_minor = client_api_minor(&head.headers);
+        let method = plan.method;
+        let body = std::mem::take(request.body_mut());
+        let (headers, extensions) = (request.headers(), request.extensions());
+        let api_minor = client_api_minor(headers);
         shared.metrics.client_request(method.kind(), api_minor);
         let keyspace = selected.as_ref().map(|selected| selected.system.keyspace_name().to_owned());
-        let connection: Option<Arc<Connection>> = head.extensions.get().cloned();
-        let password = if method.is_for_outages() { Credentials::password(&head.headers) } else { None };
-        let credentials = password.unwrap_or_else(|| Credentials::of(&head.headers, connection.as_deref()));
+        let connection: Option<Arc<Connection>> = extensions.get().cloned();
+        let password = if method.is_for_outages() { Credentials::password(headers) } else { None };
+        let credentials = password.unwrap_or_else(|| Credentials::of(headers, connection.as_deref()));
         let mut ctx = RequestContext::new(Arc::clone(shared), credentials, selected, budget);
         ctx.remote = Remote::of(connection.as_ref());
-        ctx.deadline = timeout(&head.headers).and_then(|timeout| Instant::now().checked_add(timeout));
+        ctx.deadline = timeout(headers).and_then(|timeout| plan.began.checked_add(timeout));
         if method.is_for_outages() || method.manages_keyspaces() {
-            ctx.direct_caller = head.extensions.remove();
+            ctx.direct_caller = extensions.get().cloned();
         }
         if method.is_for_outages() {
-            ctx.is_early = head.extensions.get().is_some_and(|NotReady(readiness)| !readiness.is_ready());
+            ctx.is_early = extensions.get().is_some_and(|NotReady(readiness)| !readiness.is_ready());
         }
         Box::new(Self {
+            stay: Stay::begin(&ctx, plan),
             ctx,
             method,
-            requires_leader: head.headers.get(REQUIRES_LEADER_HEADER).is_some_and(|value| value == "true"),
+            plan,
+            refusal,
             is_old_client: api_minor.is_some_and(|minor| minor < 6),
-            encoding: Encoding::of(&head.headers),
+            encoding: Encoding::of(headers),
             requester: Requester { connection, user: None, keyspace },
-            executor: head.extensions.get().cloned(),
-            span: shared.traces.as_ref().and_then(|traces| traces.begin(&head.headers, method)),
+            executor: extensions.get().cloned(),
+            span: shared.traces.as_ref().and_then(|traces| traces.begin(headers, method)),
             body,
         })
     }
 
-    /// Fails if the call requires a leader and there is none.
-    pub fn check_leader(&self) -> Result<(), Status> {
-        if self.requires_leader && !self.ctx.system.has_leader() {
-            return Err(status(quorate_node::Error::NoLeader));
-        }
-        Ok(())
+    /// Fails if routing has refused the call.
+    pub fn check_served(&self) -> Result<(), Status> {
+        self.refusal.as_deref().cloned().map_or(Ok(()), Err)
     }
 
     /// Takes the body. Large messages count against the in-flight limit while they are in use.

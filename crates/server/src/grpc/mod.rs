@@ -2,7 +2,8 @@
 //!
 //! A call takes a slot, waits while the member is [not ready](early), and is [routed](routing) to its keyspace. If it
 //! is executed here, it passes through the tower layers in [`layer`], which include [`admission`]. A unary call then
-//! reaches its handler in [`service`] directly, and a streaming call through [`stream`].
+//! reaches its handler in [`service`] directly, and a streaming call through [`stream`]. A call that is withdrawn from
+//! this member's replica while it waits there is routed again.
 
 mod admission;
 mod budget;
@@ -43,11 +44,11 @@ pub use message::{
     Encoding, MessageReader, PREFIX_BYTES, Source, decode, encode, prefix, read_timeout_error, split_messages,
 };
 use quorate_node::DEFAULT_KEYSPACE;
+use quorate_node::serving::{Attempt, Route};
 pub use response_memory::track_response;
 pub use routing::{DialedAuthority, KEYSPACE_HEADER, Probed, probe, selected_keyspace, until_served};
-use routing::{Routed, Selected};
+use routing::{Origin, Plan, Routed};
 pub use rule::Rule;
-pub use session::LEADERLESS_TIMEOUTS_MAX;
 pub use state::SharedState;
 use std::sync::Arc;
 pub use timeout::timeout;
@@ -80,7 +81,7 @@ pub fn serve(shared: Arc<SharedState>, request: Request<Source>) -> impl Future<
 
 async fn serve_boxed(shared: Arc<SharedState>, mut request: BoxedRequest) -> Response<Body> {
     let parsed = method_of(&request).and_then(|method| Ok((method, routing::origin(&shared, &mut request)?)));
-    let (method, origin) = match parsed {
+    let (method, mut origin) = match parsed {
         Ok(parsed) => parsed,
         Err(failure) => return reject(*request, &failure),
     };
@@ -96,20 +97,47 @@ async fn serve_boxed(shared: Arc<SharedState>, mut request: BoxedRequest) -> Res
     {
         return reject(*request, &failure);
     }
-    let mut selected = None;
-    if let Some(origin) = &origin {
-        // Boxed so that it does not enlarge the future of calls to the default keyspace.
-        match Box::pin(routing::route(&shared, method, origin, request)).await {
-            Routed::Here { request: returned, keyspace } => {
-                request = returned;
-                selected = keyspace;
+    let mut plan = Plan::new(method, request.headers(), origin.as_ref().and_then(|origin| origin.hop.as_ref()));
+    loop {
+        if origin.is_none() && shared.system.local().route(plan.demand, plan.others) != Route::Here {
+            match Origin::take(&mut request) {
+                Ok(taken) => origin = Some(Box::new(taken)),
+                Err(failure) => return reject(*request, &failure),
             }
-            Routed::Responded(response) => return hold_while_streaming(response, slot),
         }
-        // Routing may have brought the catalog up to date.
-        budget = shared.budgets.of(keyspace);
+        let (mut selected, mut refused) = (None, None);
+        if let Some(origin) = &origin {
+            // Boxed so that it does not enlarge the future of calls to the default keyspace.
+            match Box::pin(routing::route(&shared, plan, origin, request)).await {
+                Routed::Here { request: returned, keyspace, refusal } => {
+                    request = returned;
+                    selected = keyspace;
+                    refused = refusal;
+                }
+                Routed::Responded(response) => return hold_while_streaming(response, slot),
+            }
+            // Routing may have brought the catalog up to date.
+            budget = shared.budgets.of(&origin.keyspace);
+        }
+        let node = selected.as_ref().map_or(&shared.system, |selected| &selected.system);
+        // The client is looking for the leader, and has found it.
+        let announces_leader = request.headers().contains_key(relay::LEADER_HEADER) && node.leads();
+        let call = Call::parse(&shared, plan, selected, refused, Arc::clone(&budget), &mut request);
+        match execute(call).await {
+            Ok(body) => {
+                let mut response = ok_response(body);
+                if announces_leader {
+                    response.headers_mut().insert(relay::LEADER_HEADER, HeaderValue::from_static("true"));
+                }
+                return hold_while_streaming(response, slot);
+            }
+            Err(failure) => match routing::handed_back(&failure) {
+                Some(body) => *request.body_mut() = body,
+                None => return error_response(&failure),
+            },
+        }
+        plan.was_withdrawn = true;
     }
-    hold_while_streaming(execute(&shared, method, selected, budget, request).await, slot)
 }
 
 fn method_of(request: &Request<Source>) -> Result<Method, Status> {
@@ -135,31 +163,13 @@ fn hold_while_streaming(response: Response<Body>, slot: Slot) -> Response<Body> 
     })
 }
 
-async fn execute(
-    shared: &Arc<SharedState>,
-    method: Method,
-    selected: Option<Selected>,
-    budget: Arc<Budget>,
-    request: BoxedRequest,
-) -> Response<Body> {
-    let node = selected.as_ref().map_or(&shared.system, |selected| &selected.system);
-    // The client is looking for the leader, and has found it.
-    let announces_leader = request.headers().contains_key(relay::LEADER_HEADER) && node.leads();
+fn execute(call: Box<Call>) -> impl Future<Output = Result<Body, Status>> {
     let service = ServiceBuilder::new()
         .layer_fn(layer::deadline)
         .layer_fn(layer::old_clients)
         .layer_fn(layer::authorization)
         .service(service_fn(dispatch));
-    match service.oneshot(Call::parse(shared, method, selected, budget, *request)).await {
-        Ok(body) => {
-            let mut response = ok_response(body);
-            if announces_leader {
-                response.headers_mut().insert(relay::LEADER_HEADER, HeaderValue::from_static("true"));
-            }
-            response
-        }
-        Err(failure) => error_response(&failure),
-    }
+    Attempt::scope(call.stay.as_ref().map(|stay| stay.attempt.clone()), service.oneshot(call))
 }
 
 async fn dispatch(call: Box<Call>) -> Result<Body, Status> {

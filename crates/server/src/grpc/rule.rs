@@ -95,7 +95,7 @@ impl Method {
             // These are checked after a read index.
             Self::LeaseTimeToLive | Self::LeaseLeases | Self::ArchiveDiff | Self::ArchiveRead => None,
             Self::UserGet | Self::UserList | Self::RoleGet | Self::RoleList => None,
-            // A renewal must not wait for a slow replica. A relieved one ends the stream.
+            // A renewal must not wait for a slow replica.
             Self::LeaseKeepAlive => None,
         }
     }

@@ -3,13 +3,13 @@
 use super::call::Call;
 use super::context::RequestContext;
 use super::rights::Rights;
+use super::routing::StreamStay;
 use super::timeout::deadline_exceeded;
 use super::tracker::CallTracker;
 use super::{MessageReader, Rule, SharedState};
 use crate::request::limits::Limiter;
 use crate::request::status::status;
 use bytes::Bytes;
-use quorate_node::Node;
 use std::sync::Arc;
 use tokio::time::Instant;
 use tonic::Status;
@@ -30,10 +30,10 @@ impl Session {
     /// Starts a streaming call.
     ///
     /// # Errors
-    /// Fails if the call requires a leader and there is none.
+    /// Fails if routing has refused the call.
     pub fn open(mut call: Call) -> Result<Self, Status> {
         let mut tracker = CallTracker::start(Arc::clone(call.ctx.shared()), &mut call);
-        if let Err(failure) = call.check_leader() {
+        if let Err(failure) = call.check_served() {
             call.body.drain_in_background(call.executor.as_ref());
             tracker.fail(&failure);
             return Err(failure);
@@ -41,7 +41,7 @@ impl Session {
         Ok(Self {
             requests: call.reader(),
             end: StreamEnd {
-                leader_loss: call.requires_leader.then(|| LeaderLoss::new(&call.ctx)),
+                stay: StreamStay::of_stream(&call.plan),
                 deadline: call.ctx.deadline,
                 ..StreamEnd::new(&call.ctx, call.method.rule())
             },
@@ -63,44 +63,18 @@ impl Session {
     }
 }
 
-/// Conditions under which the server ends a stream: shutdown, the loss of the caller's rights and, if the client
-/// requested them, leader loss and a deadline.
+/// Conditions under which the server ends a stream: shutdown, the loss of the caller's rights, a replica that
+/// should no longer serve it, and the client's deadline.
 pub struct StreamEnd {
     pub rights: Rights,
-    leader_loss: Option<LeaderLoss>,
+    pub stay: StreamStay,
     deadline: Option<Instant>,
-}
-
-/// The number of election timeouts without a leader that a stream survives, as in etcd.
-pub const LEADERLESS_TIMEOUTS_MAX: u32 = 3;
-
-/// Detects that the stream's keyspace has been without a leader for a prolonged time.
-/// Each stream looks for itself, so that a keyspace without streams needs no timer.
-struct LeaderLoss {
-    node: Node,
-    next_check: Instant,
-    leaderless_timeouts: u32,
-}
-
-impl LeaderLoss {
-    fn new(ctx: &RequestContext) -> Self {
-        Self { node: ctx.system.clone(), next_check: Instant::now(), leaderless_timeouts: 0 }
-    }
-
-    /// Cancel-safe.
-    async fn detected(&mut self) {
-        while self.leaderless_timeouts <= LEADERLESS_TIMEOUTS_MAX {
-            tokio::time::sleep_until(self.next_check).await;
-            self.next_check = Instant::now() + self.node.config().election_timeout;
-            self.leaderless_timeouts = if self.node.has_leader() { 0 } else { self.leaderless_timeouts + 1 };
-        }
-    }
 }
 
 impl StreamEnd {
     /// The conditions that apply to every call.
     pub fn new(ctx: &RequestContext, rule: Rule) -> Self {
-        Self { rights: Rights::new(ctx, rule), leader_loss: None, deadline: None }
+        Self { rights: Rights::new(ctx, rule), stay: StreamStay::of_waiter(), deadline: None }
     }
 
     /// Checks the client's deadline.
@@ -116,12 +90,6 @@ impl StreamEnd {
 
     /// Resolves when the stream must end, with the reason.
     pub async fn reached(&mut self, ctx: &RequestContext) -> Status {
-        let leader_lost = async {
-            match &mut self.leader_loss {
-                Some(loss) => loss.detected().await,
-                None => std::future::pending().await,
-            }
-        };
         let deadline_passed = async {
             match self.deadline {
                 Some(deadline) => tokio::time::sleep_until(deadline).await,
@@ -131,7 +99,7 @@ impl StreamEnd {
         tokio::select! {
             failure = self.rights.lost(ctx) => failure,
             () = ctx.stopping.cancelled() => status(quorate_node::Error::Stopped),
-            () = leader_lost => status(quorate_node::Error::NoLeader),
+            failure = self.stay.ended(ctx) => failure,
             () = deadline_passed => deadline_exceeded(),
         }
     }

@@ -84,6 +84,20 @@ fn only_reads(mut txn: &[u8], depth: usize) -> Option<bool> {
     Some(true)
 }
 
+/// Whether every operation of the encoded transaction is a range that `is_serializable_range` accepts. Returns `false` for
+/// malformed input.
+pub fn is_serializable(mut txn: &[u8], is_serializable_range: impl Fn(&[u8]) -> bool) -> bool {
+    while txn.has_remaining() {
+        let Some((list, mut op)) = next_field(&mut txn) else { return false };
+        while matches!(list, SUCCESS | FAILURE) && op.has_remaining() {
+            if !next_field(&mut op).is_some_and(|(kind, range)| kind == REQUEST_RANGE && is_serializable_range(range)) {
+                return false;
+            }
+        }
+    }
+    true
+}
+
 /// The next field and, if it is length-delimited, its content.
 pub(super) fn next_field<'a>(bytes: &mut &'a [u8]) -> Option<(u32, &'a [u8])> {
     let (field, wire_type) = decode_key(bytes).ok()?;

@@ -1,9 +1,11 @@
 //! Logs a prolonged loss of the leader, and its end.
 
-use crate::grpc::LEADERLESS_TIMEOUTS_MAX;
 use quorate_node::Node;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
+
+/// The number of election timeouts without a leader that are not yet an outage, as in etcd.
+const LEADERLESS_TIMEOUTS_MAX: u32 = 3;
 
 /// The background task.
 pub struct LeaderWatch {

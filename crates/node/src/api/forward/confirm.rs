@@ -117,14 +117,6 @@ impl LocalKeyspace {
         }
     }
 
-    fn other_replicas(&self) -> Vec<MemberId> {
-        let state = &self.group().state;
-        // If the catalog cannot name them, only this replica can confirm.
-        let mut members = self.running.fleet.catalog.holders(state.keyspace_id).ok().flatten().unwrap_or_default();
-        members.retain(|member| *member != state.member);
-        members
-    }
-
     /// `None` if the member cannot judge: it is unreachable, has no quorum, is on another timeline or runs 0.4.0.
     async fn ask(&self, member: MemberId, needs_root: bool) -> Option<Result<(), Error>> {
         let _permit = self.running.fleet.forwarded_calls.admit_call().await.ok()?;

@@ -5,6 +5,7 @@ use crate::api::local::LocalKeyspace;
 use crate::api::{Header, Keyspace, LeaseTimeToLive, WithHeader, unexpected_reply, wire};
 use crate::common::error::Error;
 use crate::common::ids::KeyspaceId;
+use crate::keyspace::serving::{Attempt, Demand, Need, Others, Route, attempt};
 use crate::keyspace::watch::{WatchCreate, WatchMessage};
 use crate::lifecycle::Running;
 use bytes::Bytes;
@@ -22,14 +23,33 @@ const REPLY_BYTES_MAX: usize = 64 << 20;
 /// Lets the node serve the calls of other members.
 pub(in crate::api) fn accept_calls(running: &Arc<Running>) {
     let node = Arc::downgrade(running);
-    running.fleet.forwarded_calls.set_handler(Box::new(move |call| Some(Box::pin(serve(node.upgrade()?, call)))));
+    let handler = move |call| -> Option<crate::env::BoxFuture<CallReply>> {
+        Some(Box::pin(serve(node.upgrade()?, call, Others::Untried)))
+    };
+    running.fleet.forwarded_calls.set_handler(Box::new(handler));
 }
 
-pub(super) async fn serve(running: Arc<Running>, call: Call) -> CallReply {
-    let local = Keyspace::find_serving(&running, KeyspaceId::new(call.keyspace_id), codec::caller(call.caller));
-    let local = local.filter(|local| local.check_running().is_ok() && local.group().has_leader());
+/// Gives the call back to its sender, even after it has begun to wait, unless this replica should serve it.
+pub(super) async fn serve(running: Arc<Running>, call: Call, others: Others) -> CallReply {
+    // The sender can try another replica, so the call does not wait here for an election.
+    let demand = Demand { requires_leader: true, ..Demand::embedded(Need::Quorum) };
+    let local = Keyspace::find_replica(&running, KeyspaceId::new(call.keyspace_id), codec::caller(call.caller));
+    let local = local.filter(|local| local.check_running().is_ok() && local.route(demand, others) == Route::Here);
     let (Some(local), Some(kind)) = (local, call.kind) else { return codec::not_served() };
-    execute(&local, kind).await.unwrap_or_else(|error| codec::failed(&error))
+    let attempt = Attempt::new(Some(attempt::began()));
+    let withdrawn = async {
+        while local.route(Demand { is_accepted: true, ..demand }, others) == Route::Here {
+            local.wait_for_trouble().await;
+        }
+        attempt.withdraw()
+    };
+    tokio::select! {
+        biased;
+        outcome = Attempt::scope(Some(attempt.clone()), execute(&local, kind)) => {
+            outcome.unwrap_or_else(|error| codec::failed(&error))
+        }
+        true = withdrawn => codec::not_served(),
+    }
 }
 
 fn reply(header: Header) -> CallReply {

@@ -1,6 +1,7 @@
 //! List, history, diff and usage: paged reads that etcd's API lacks.
 
 use crate::api::forward::browse::query;
+use crate::api::local::LocalKeyspace;
 use crate::api::{Header, Keyspace};
 use crate::common::error::Error;
 use crate::keyspace::browse::{KeyChange, ListEntry, PAGE_ITEMS_MAX, PrefixUsage};
@@ -126,10 +127,10 @@ impl Keyspace {
     /// As [`Keyspace::range`] for the whole prefix.
     pub async fn list(&self, prefix: impl Into<Vec<u8>>, options: BrowseOptions) -> Result<Page<ListEntry>, Error> {
         let prefix = Bytes::from(prefix.into());
-        match self.local_for_read(options.serializable) {
-            Some(local) => local.list(prefix, options).await,
-            None => self.forward_page(Kind::List(query(prefix, options))).await,
-        }
+        let is_serializable = options.serializable;
+        let call = Kind::List(query(prefix.clone(), options.clone()));
+        let here = |local: LocalKeyspace| async move { local.list(prefix, options).await };
+        self.read(is_serializable, here, || self.forward_page(call)).await
     }
 
     /// Returns the versions of `key` that are not compacted, newest first, including deletions.
@@ -138,10 +139,10 @@ impl Keyspace {
     /// As [`Keyspace::range`] for the key.
     pub async fn history(&self, key: impl Into<Vec<u8>>, options: BrowseOptions) -> Result<Page<KeyVersion>, Error> {
         let key = Bytes::from(key.into());
-        match self.local_for_read(options.serializable) {
-            Some(local) => local.history(key, options).await,
-            None => self.forward_page(Kind::History(query(key, options))).await,
-        }
+        let is_serializable = options.serializable;
+        let call = Kind::History(query(key.clone(), options.clone()));
+        let here = |local: LocalKeyspace| async move { local.history(key, options).await };
+        self.read(is_serializable, here, || self.forward_page(call)).await
     }
 
     /// Returns the keys under `prefix` whose value or lease differs between revision `from` and the revision of
@@ -156,12 +157,10 @@ impl Keyspace {
         options: BrowseOptions,
     ) -> Result<Page<KeyChange>, Error> {
         let prefix = Bytes::from(prefix.into());
-        match self.local_for_read(options.serializable) {
-            Some(local) => local.diff(prefix, from, options).await,
-            None => {
-                self.forward_page(Kind::Diff(BrowseQuery { from_revision: from.get(), ..query(prefix, options) })).await
-            }
-        }
+        let is_serializable = options.serializable;
+        let call = Kind::Diff(BrowseQuery { from_revision: from.get(), ..query(prefix.clone(), options.clone()) });
+        let here = |local: LocalKeyspace| async move { local.diff(prefix, from, options).await };
+        self.read(is_serializable, here, || self.forward_page(call)).await
     }
 
     /// Counts the keys and bytes under each prefix of one level, largest first. Reads every value, so it can be slow.
@@ -196,9 +195,9 @@ impl Keyspace {
         options: BrowseOptions,
     ) -> Result<Page<PrefixUsage>, Error> {
         let prefix = Bytes::from(prefix.into());
-        match self.local_for_read(options.serializable) {
-            Some(local) => local.usage_page(prefix, options).await,
-            None => self.forward_page(Kind::Usage(query(prefix, options))).await,
-        }
+        let is_serializable = options.serializable;
+        let call = Kind::Usage(query(prefix.clone(), options.clone()));
+        let here = |local: LocalKeyspace| async move { local.usage_page(prefix, options).await };
+        self.read(is_serializable, here, || self.forward_page(call)).await
     }
 }

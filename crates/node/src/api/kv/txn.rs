@@ -2,6 +2,7 @@
 
 use super::span::{Span, key_range, span_methods};
 use super::{DeleteOptions, DeleteResponse, GetOptions, GetResponse, Is, PutOptions, PutResponse};
+use crate::api::local::LocalKeyspace;
 use crate::api::{Keyspace, WithHeader};
 use crate::common::error::Error;
 use quorate_core::{CompareTarget, LeaseId, OpReply, Revision, TxnReply};
@@ -12,16 +13,17 @@ impl Keyspace {
     /// # Errors
     /// See [`Keyspace::execute`].
     pub async fn txn(&self, txn: Txn) -> Result<TxnResponse, Error> {
-        let WithHeader { header, body } = match self.local() {
-            Some(local) => {
-                // As in etcd, a transaction without operations counts as serializable, so its conditions could see
-                // stale data.
-                if txn.0.success.is_empty() && txn.0.failure.is_empty() {
-                    local.catch_up().await?;
-                }
-                local.execute(txn.0).await?
-            }
-            None => self.forward_txn(txn.0).await?,
+        let Txn(txn) = txn;
+        // As in etcd, a transaction without operations counts as serializable, so its conditions could see stale data.
+        let WithHeader { header, body } = if txn.success.is_empty() && txn.failure.is_empty() {
+            let copy = txn.clone();
+            let here = |local: LocalKeyspace| async move {
+                local.catch_up().await?;
+                local.execute(copy).await
+            };
+            Box::pin(self.read(false, here, || self.forward_txn(txn))).await?
+        } else {
+            self.execute(txn).await?
         };
         Ok(TxnResponse::new(header.revision, body))
     }

@@ -7,6 +7,7 @@ use crate::api::forward::{Effect, codec};
 use crate::api::local::LocalKeyspace;
 use crate::api::{Keyspace, WithHeader, unexpected_reply};
 use crate::common::error::Error;
+use crate::keyspace::serving::Need;
 use crate::keyspace::watch::{WatchCreate, WatchMessage, WatchStream};
 use quorate_core::{Caller, Revision};
 use quorate_endpoint::Backoff;
@@ -34,7 +35,7 @@ struct LocalStream {
 impl WatchSource {
     /// Also returns the store's revision.
     pub async fn open(keyspace: &Keyspace, mut create: WatchCreate) -> Result<(Self, Revision), WatchError> {
-        let (stream, revision) = match keyspace.local() {
+        let (stream, revision) = match keyspace.local_for(Need::Nothing) {
             Some(local) => {
                 local.check_watch(&create)?;
                 open_stream(&local, &create).await.map(|(stream, revision)| (Some(stream), revision))?
@@ -61,6 +62,10 @@ impl WatchSource {
                     biased;
                     message = stream.messages.next() => Some(message),
                     Ok(()) = stream.auth_changes.changed(), if is_checked => None,
+                    () = wait_until_displaced(&self.keyspace) => {
+                        self.leave_replica();
+                        continue;
+                    }
                 };
                 // INVARIANT(stream-rights): the message may be from after the caller lost its permission.
                 if is_checked {
@@ -87,12 +92,21 @@ impl WatchSource {
         }
     }
 
+    /// The next source starts after all that the local stream has covered, which compaction may be about to discard.
+    fn leave_replica(&mut self) {
+        for message in self.stream.take().into_iter().flat_map(|mut stream| stream.messages.final_progress()) {
+            if let WatchMessage::Progress { revision, .. } = message {
+                self.skip_through(revision);
+            }
+        }
+    }
+
     fn skip_through(&mut self, revision: Revision) {
         self.create.start_revision = self.create.start_revision.max(revision.next());
     }
 
     async fn resume(&mut self) -> Result<(), WatchError> {
-        if let Some(local) = self.keyspace.local()
+        if let Some(local) = self.keyspace.local_for(Need::Stream)
             && local.check_resumed_watch(&self.create).is_ok()
             && let Ok((stream, _)) = open_stream(&local, &self.create).await
         {
@@ -111,7 +125,10 @@ impl WatchSource {
             Some(WatchMessage::Events { revision, events, .. }) => {
                 Ok(Some(WatchBatch { revision, events: events.into_iter().map(Event::new).collect() }))
             }
-            Some(WatchMessage::Progress { revision, .. }) => Ok(Some(WatchBatch { revision, events: Vec::new() })),
+            Some(WatchMessage::Progress { revision, .. }) => {
+                self.skip_through(revision);
+                Ok(self.create.progress_notify.then_some(WatchBatch { revision, events: Vec::new() }))
+            }
             // Only compaction cancels a watcher whose control handle is gone.
             Some(WatchMessage::Canceled { compact_revision, .. }) => Err(WatchError::Compacted(compact_revision)),
             Some(other @ (WatchMessage::Created { .. } | WatchMessage::Refused { .. })) => {
@@ -148,13 +165,22 @@ impl WatchSource {
     }
 }
 
+async fn wait_until_displaced(keyspace: &Keyspace) {
+    match keyspace.running_replica() {
+        Some(local) => local.wait_until_displaced(Need::Stream, Instant::now()).await,
+        // The stream ends by itself.
+        None => std::future::pending().await,
+    }
+}
+
 async fn open_stream(local: &LocalKeyspace, create: &WatchCreate) -> Result<(LocalStream, Revision), WatchError> {
     local.check_not_lost().await?;
     let mut auth_changes = local.watch_auth();
     // Covers a change since the caller was checked.
     auth_changes.mark_changed();
     let (control, mut messages) = local.watch_stream();
-    control.create(create.clone());
+    // The source needs the progress even if its caller does not.
+    control.create(WatchCreate { progress_notify: true, ..create.clone() });
     match messages.next().await {
         Some(WatchMessage::Created { revision, .. }) => Ok((LocalStream { messages, auth_changes }, revision)),
         Some(WatchMessage::Refused { reason, .. }) => Err(WatchError::Rejected(reason)),

@@ -7,6 +7,7 @@ use super::LocalKeyspace;
 use crate::api::{WithHeader, unexpected_reply};
 use crate::common::bounded_view::BoundedView;
 use crate::common::error::Error;
+use crate::keyspace::serving::attempt;
 use crate::keyspace::{Written, keys_of_copied_values, long_read, txn_cost, validate};
 use crate::raft::{AppliedReply, DeferredReply};
 use quorate_core::request_id::{Tag, enabling_command};
@@ -129,7 +130,7 @@ impl LocalKeyspace {
         if let Some(reply) = reply {
             return reply.map(Some);
         }
-        let deadline = Instant::now() + self.group().options.write_timeout;
+        let deadline = attempt::deadline(self.group().options.write_timeout);
         let mut backoff = Backoff::URGENT;
         loop {
             let permit = self.replica.resources.long_reads.acquire().await?;

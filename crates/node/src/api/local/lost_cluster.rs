@@ -7,6 +7,7 @@ use super::LocalKeyspace;
 use crate::cluster::catalog::has_keyspaces;
 use crate::common::error::Error;
 use crate::env::in_real_time;
+use crate::keyspace::serving::attempt;
 use crate::snapshot::archive_reader::EarlierCluster;
 use crate::timeline::history;
 use quorate_core::auth::{ROOT_ROLE, ROOT_USER};
@@ -62,7 +63,8 @@ impl LocalKeyspace {
         let searched = async { drop(earlier.wait_for(|earlier| *earlier != EarlierCluster::Searching).await) };
         let searched = in_real_time(self.running.env.as_ref(), searched);
         // The search begins once this member has caught up with a leader.
-        tokio::time::timeout(self.group().options.write_timeout, searched).await.map_err(|_| Error::NoLeader)?;
+        let deadline = attempt::deadline(self.group().options.write_timeout);
+        tokio::time::timeout_at(deadline, searched).await.map_err(|_| Error::NoLeader)?;
         self.lost_cluster().map_or(Ok(()), Err)
     }
 }

@@ -9,6 +9,7 @@ mod leases;
 mod lost_cluster;
 mod past;
 mod read;
+mod serving;
 
 pub use read::RangeReader;
 

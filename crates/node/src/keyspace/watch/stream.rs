@@ -165,6 +165,22 @@ impl WatchStream {
         self.failed = true;
     }
 
+    /// The progress notifications to send just before the stream is ended. Without one, the client of a quiet watcher
+    /// resumes from its last event, and may find that compacted.
+    pub fn final_progress(&mut self) -> Vec<WatchMessage> {
+        // INVARIANT(watch-bookmark): the outbox may have events from before the notification.
+        if self.failed || self.inbox.is_closed() || !self.outbox.is_empty() {
+            return Vec::new();
+        }
+        self.watchers.values_mut().for_each(|watcher| watcher.quiet = true);
+        self.notify_progress();
+        let ready = self.outbox.drain(..).filter_map(|outgoing| match outgoing {
+            Outgoing::Ready(message) => Some(message),
+            Outgoing::TooLarge { .. } | Outgoing::Events(_) => None,
+        });
+        ready.collect()
+    }
+
     /// Whether a watcher is still reading the history.
     pub(crate) fn is_catching_up(&self) -> bool {
         !self.behind.is_empty()
@@ -172,8 +188,8 @@ impl WatchStream {
 
     /// Waits for the next message.
     ///
-    /// Returns `None` if the node stops, if history cannot be read (which also stops the node), if the other
-    /// replicas take over from this one because of its disk, or if the client has too many pending requests.
+    /// Returns `None` if the node stops, if history cannot be read (which also stops the node), or if the client has too
+    /// many pending requests.
     ///
     /// This method is cancel safe. Once polled, the future must be polled to completion or dropped, because it may
     /// block other streams from reading history.

@@ -2,6 +2,7 @@
 
 use super::Handler;
 use crate::grpc::call::Call;
+use crate::grpc::routing::{Stay, hand_back};
 use crate::grpc::tracker::CallTracker;
 use crate::grpc::txn_scan::check_txn_ops;
 use crate::request::method::{Kind, Method};
@@ -18,8 +19,18 @@ const REJECTED_READ_TIMEOUT: Duration = Duration::from_millis(100);
 
 pub fn authorization(inner: impl Handler<Box<Call>, Body>) -> impl Handler<Box<Call>, Body> {
     service_fn(move |mut call: Box<Call>| async move {
-        if call.method.rule().needs_authentication() {
-            let authorized = authorize(&mut call).await;
+        // A refused call reaches no handler, and its credentials may need the quorum that is missing.
+        if call.method.rule().needs_authentication() && call.refusal.is_none() {
+            let stay = call.stay.take();
+            let authorized = tokio::select! {
+                biased;
+                authorized = authorize(&mut call) => authorized,
+                withdrawn = Stay::withdrawn(stay.as_ref(), None) => match withdrawn {
+                    Ok(()) => return Err(hand_back(std::mem::take(&mut call.body))),
+                    Err(failure) => Err(failure),
+                },
+            };
+            call.stay = stay;
             call.requester.user = call.ctx.user().map(str::to_owned);
             if let Err(failure) = authorized {
                 return Err(Box::pin(reject(call, failure)).await);
@@ -31,10 +42,6 @@ pub fn authorization(inner: impl Handler<Box<Call>, Body>) -> impl Handler<Box<C
 
 /// This may wait for a password check or for other members, so it audits a call that is given up meanwhile.
 async fn authorize(call: &mut Call) -> Result<(), Status> {
-    if call.method.confirmation().is_some() {
-        // A confirmation waits for a leader.
-        call.check_leader()?;
-    }
     let Call { ctx, requester, method, .. } = call;
     let shared = ctx.audit_log(*method).is_some().then(|| Arc::clone(ctx.shared()));
     let audit = shared.as_ref().and_then(|shared| shared.audit_log(*method));

@@ -1,8 +1,11 @@
 //! Reads the request of a unary call within the limits that apply before decoding, and records the call's metrics.
 
 use super::Handler;
+use crate::grpc::Source;
 use crate::grpc::admission::blame_lost_leader;
 use crate::grpc::call::{Call, UnaryCall};
+use crate::grpc::relay::framed;
+use crate::grpc::routing::{Stay, hand_back};
 use crate::grpc::tracker::CallTracker;
 use crate::grpc::txn_scan::check_txn_ops;
 use bytes::Bytes;
@@ -20,7 +23,7 @@ pub fn receive(inner: impl Handler<UnaryCall, Bytes>) -> impl Handler<Box<Call>,
             let mut tracker = CallTracker::start(&*shared, &mut call);
             // The reader holds the request's memory reservation until the call ends.
             let mut reader = call.reader();
-            let message = match call.check_leader() {
+            let message = match call.check_served() {
                 Ok(()) => reader.only().await,
                 Err(failure) => Err(failure),
             };
@@ -31,7 +34,16 @@ pub fn receive(inner: impl Handler<UnaryCall, Bytes>) -> impl Handler<Box<Call>,
             });
             let audited = shared.audit_log(method).and(Some(call.requester));
             let ctx = Arc::new(call.ctx);
-            let result = inner.oneshot(UnaryCall { ctx: Arc::clone(&ctx), method, audited, message }).await;
+            let request = message.as_ref().ok().cloned();
+            let stay = call.stay.as_ref().filter(|_| request.is_some());
+            let result = tokio::select! {
+                biased;
+                result = inner.oneshot(UnaryCall { ctx: Arc::clone(&ctx), method, audited, message }) => result,
+                withdrawn = Stay::withdrawn(stay, request.as_deref()) => withdrawn.and_then(|()| {
+                    let frames = futures::stream::iter(request.as_deref().map(framed));
+                    Err(hand_back(Source::local(frames)))
+                }),
+            };
             let result = result.map_err(|failure| blame_lost_leader(&shared, ctx.system.keyspace_name(), failure));
             tracker.observe_keyspace_latency();
             match &result {

@@ -1,12 +1,13 @@
 //! Forwards one call to a member, and relays its response. A call is sent to another member only if it was not
 //! executed, or changes nothing.
 
-use super::origin::Origin;
+use super::origin::{Hop, Origin};
 use super::{NOT_SERVED_HEADER, tunnels};
 use crate::grpc::admission::Admission;
 use crate::grpc::relay::{framed, relayed_headers, response_data};
 use crate::grpc::{
-    Budget, Encoding, MessageReader, OVERHEAD_BYTES, SharedState, Source, error_response, ok_response, track_response,
+    Budget, Encoding, MessageReader, OVERHEAD_BYTES, PREFIX_BYTES, SharedState, Source, error_response, ok_response,
+    track_response,
 };
 use crate::request::connection::Remote;
 use crate::request::limits::{Limit, Limiter};
@@ -34,8 +35,6 @@ pub(super) struct Forward {
     budget: Arc<Budget>,
     method: Method,
     head: request::Parts,
-    /// The headers for the other member.
-    headers: HeaderMap,
     /// The only message, with its prefix. `None` if the client sends a stream.
     message: Option<Bytes>,
     /// The stream. It also keeps a single message counted against the in-flight limit.
@@ -94,15 +93,21 @@ impl Forward {
                 Admission { node: &shared.system, budget: &budget, remote: Remote::of(head.extensions.get()) };
             admission.wait_for_response_room().await.inspect_err(|failure| shared.metrics.count_if_limited(failure))?;
         }
-        let mut headers = relayed_headers(head.headers.clone());
-        origin.write(&mut headers)?;
-        // A call from the JSON gateway has none.
-        headers.insert(http::header::CONTENT_TYPE, crate::grpc::CONTENT_TYPE);
-        Ok(Self { shared: Arc::clone(shared), budget, method, head, headers, message, requests })
+        Ok(Self { shared: Arc::clone(shared), budget, method, head, message, requests })
+    }
+
+    /// The client's headers.
+    pub fn headers(&self) -> &HeaderMap {
+        &self.head.headers
+    }
+
+    /// The request, unless the client sends a stream.
+    pub fn message(&self) -> Option<&[u8]> {
+        self.message.as_ref()?.get(PREFIX_BYTES..)
     }
 
     /// `None` if another member should be tried.
-    pub async fn send(&mut self, member: MemberId) -> Result<Option<Accepted>, Status> {
+    pub async fn send(&mut self, member: MemberId, origin: &Origin, hop: Hop) -> Result<Option<Accepted>, Status> {
         let Some(mut sender) = tunnels::sender(&self.shared, member).await else { return Ok(None) };
         // A stream can be read only once, so it is held back until the member has responded.
         let (connect, connected) = oneshot::channel::<Messages>();
@@ -115,7 +120,10 @@ impl Forward {
         };
         let request = Request::post(format!("http://member{}", self.method.path())).body(body);
         let mut request = request.map_err(|error| Status::internal(error.to_string()))?;
-        *request.headers_mut() = self.headers.clone();
+        *request.headers_mut() = relayed_headers(self.head.headers.clone());
+        origin.write(request.headers_mut(), hop)?;
+        // A call from the JSON gateway has none.
+        request.headers_mut().insert(http::header::CONTENT_TYPE, crate::grpc::CONTENT_TYPE);
         let response = tokio::select! {
             biased;
             response = sender.try_send_request(request) => response,

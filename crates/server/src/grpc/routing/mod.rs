@@ -1,14 +1,18 @@
-//! Routes a call to its keyspace: to this member's replica, or to a member that has one.
+//! Routes a call to its keyspace: to this member's replica or to another's, as [`who_serves`] decides.
 //!
 //! INVARIANT(no-fallback): a call that selects a keyspace is executed in that keyspace or not at all.
 
 mod forward;
 mod origin;
+mod plan;
 mod probe;
+mod stay;
 mod tunnels;
 
 pub use origin::{DialedAuthority, KEYSPACE_HEADER, selected_keyspace};
+pub use plan::Plan;
 pub use probe::{Probed, probe, until_served};
+pub use stay::{Stay, StreamStay, hand_back, handed_back};
 pub use tunnels::Tunnels;
 
 use super::{BoxedRequest, SharedState, Source, error_response, reject};
@@ -19,9 +23,12 @@ use crate::telemetry::audit::{AuditGuard, Requester};
 use crate::transport::Body;
 use forward::Forward;
 use http::{HeaderName, HeaderValue, Request, Response};
-use origin::Origin;
+use origin::Hop;
+pub(super) use origin::Origin;
+use plan::refusal_status;
 use quorate_core::MemberId;
 use quorate_endpoint::Backoff;
+use quorate_node::serving::{Demand, Others, Refusal, ReplicaState, Route, who_serves};
 use quorate_node::{DEFAULT_KEYSPACE, Error, KeyspaceError, Node};
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,8 +38,11 @@ use tonic::{Code, Status};
 /// Marks the response to a forwarded call that was not executed, so that another member can be tried.
 const NOT_SERVED_HEADER: HeaderName = HeaderName::from_static("quorate-not-served");
 
-/// How long a call waits for a replica that serves, and how often it looks for one.
+/// How long a call waits for a replica that serves.
 const REPLICA_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// etcd's Go client repeats a call at once, up to 100 times. Without a quorum, this makes those last for its timeout.
+const SEND_AWAY_DELAY: Duration = Duration::from_millis(100);
 
 /// The named keyspace that a call is executed in.
 pub struct Selected {
@@ -44,70 +54,95 @@ pub struct Selected {
 
 /// The result of routing a call.
 pub(super) enum Routed {
-    /// This member is to execute it, in the default keyspace unless `keyspace` is set.
-    Here { request: BoxedRequest, keyspace: Option<Selected> },
+    /// This member is to execute it, in the default keyspace unless `keyspace` is set. With a `refusal`, it only records
+    /// the call, and fails it.
+    Here { request: BoxedRequest, keyspace: Option<Selected>, refusal: Option<Box<Status>> },
     /// Another member has executed it, or none can.
     Responded(Response<Body>),
 }
 
 impl Routed {
-    fn here(system: Node, origin: &Origin, request: BoxedRequest) -> Self {
+    fn here(system: Node, origin: &Origin, request: BoxedRequest, refusal: Option<Status>) -> Self {
+        if let Some(hop) = &origin.hop {
+            hop.revive_token(&system, request.headers());
+        }
         let is_named = origin.keyspace != DEFAULT_KEYSPACE;
-        Self::Here { request, keyspace: is_named.then(|| Selected { system, client_urls: origin.client_urls.clone() }) }
+        let keyspace = is_named.then(|| Selected { system, client_urls: origin.client_urls.clone() });
+        Self::Here { request, keyspace, refusal: refusal.map(Box::new) }
     }
 }
 
-/// Reads which keyspace the call selects. Returns `None` for a call that needs no routing: it selects none, and this
-/// member serves the default keyspace itself.
+/// Reads which keyspace the call selects. Returns `None` if it selects none, and this member has the default keyspace.
 ///
 /// # Errors
 /// The selection is invalid.
 pub(super) fn origin(shared: &SharedState, request: &mut Request<Source>) -> Result<Option<Box<Origin>>, Status> {
     let has_selection = request.headers().contains_key(KEYSPACE_HEADER)
         || request.extensions().get::<Arc<Connection>>().is_some_and(|connection| connection.scope != Scope::Any);
-    let forwards_default = shared.system.is_catalog_only() || shared.system.relieved_by().is_some();
-    (has_selection || forwards_default).then(|| Origin::take(request).map(Box::new)).transpose()
+    (has_selection || shared.system.is_catalog_only()).then(|| Origin::take(request).map(Box::new)).transpose()
 }
 
-/// Finds a replica that serves the call's keyspace, and forwards the call if that is on another member.
-pub(super) async fn route(shared: &Arc<SharedState>, method: Method, origin: &Origin, request: BoxedRequest) -> Routed {
-    match locate(shared, method, &origin.keyspace, origin.is_forwarded).await {
-        Ok(Location::Here(system)) => Routed::here(system, origin, request),
-        Ok(Location::Elsewhere(_)) if origin.is_forwarded => {
-            let mut response = reject(*request, &unavailable(&origin.keyspace));
-            response.headers_mut().insert(NOT_SERVED_HEADER, HeaderValue::from_static("true"));
-            Routed::Responded(response)
+/// Finds the replica that serves the call, and forwards the call if that is on another member.
+pub(super) async fn route(shared: &Arc<SharedState>, plan: Plan, origin: &Origin, request: BoxedRequest) -> Routed {
+    match locate(shared, plan.method, &origin.keyspace, origin.hop.is_some()).await {
+        Ok(Location::Here(system)) if system.local().route(plan.demand, plan.others) == Route::Here => {
+            Routed::here(system, origin, request, None)
         }
+        Ok(Location::Elsewhere(_)) if origin.hop.is_some() => decline(origin, *request),
         // Boxed so that it does not enlarge the future of the calls that are executed here.
-        Ok(Location::Elsewhere(members)) => Box::pin(forward_audited(shared, method, origin, *request, members))
+        Ok(_) => Box::pin(search_audited(shared, plan, origin, *request))
             .await
             .unwrap_or_else(|failure| Routed::Responded(error_response(&failure))),
         Err(failure) => Routed::Responded(reject(*request, &failure)),
     }
 }
 
+/// Gives a forwarded call back to its sender.
+fn decline(origin: &Origin, request: Request<Source>) -> Routed {
+    let mut response = reject(request, &unavailable(&origin.keyspace));
+    response.headers_mut().insert(NOT_SERVED_HEADER, HeaderValue::from_static("true"));
+    Routed::Responded(response)
+}
+
 enum Location {
+    /// This member has a replica, which need not be fit.
     Here(Node),
-    /// The members to try, in order.
+    /// These members should have one.
     Elsewhere(Vec<MemberId>),
 }
 
-async fn locate(shared: &SharedState, method: Method, keyspace: &str, is_forwarded: bool) -> Result<Location, Status> {
-    let elsewhere = |mut members: Vec<MemberId>| {
+impl Location {
+    fn route(&self, shared: &SharedState, plan: &Plan, demand: Demand, others: Others) -> Route {
+        match self {
+            Self::Here(system) => system.local().route(demand, others),
+            Self::Elsewhere(_) => {
+                let contact = shared.system.local().contact_of_member(plan.began.elapsed());
+                who_serves(ReplicaState::Absent, contact, demand, others)
+            }
+        }
+    }
+
+    /// The other members with a replica, in the order in which they are tried.
+    fn others(&self, shared: &SharedState, keyspace: &str) -> Vec<MemberId> {
+        let mut members = match self {
+            Self::Here(system) => system.local().other_replicas(),
+            Self::Elsewhere(members) => members.clone(),
+        };
         // Different members start with different replicas, and each keeps to its choice.
         let first = shared.system.member_id().get().checked_rem(members.len() as u64).unwrap_or(0);
         members.rotate_left(first as usize);
-        Location::Elsewhere(members)
-    };
+        shared.system.put_fit_replicas_first(keyspace, &mut members);
+        members
+    }
+}
+
+async fn locate(shared: &SharedState, method: Method, keyspace: &str, is_forwarded: bool) -> Result<Location, Status> {
     // Every member has the default keyspace's members, users and alarms.
     let is_everywhere = keyspace == DEFAULT_KEYSPACE && !method.needs_data();
     let found = if is_everywhere { Ok(shared.system.clone()) } else { shared.system.find_keyspace(keyspace).await };
     match found {
-        Ok(system) => match system.relieved_by() {
-            Some(members) if method.suits_any_replica() => Ok(elsewhere(members)),
-            Some(_) | None => Ok(Location::Here(system)),
-        },
-        Err(KeyspaceError::NotServedHere { members, .. }) => Ok(elsewhere(members)),
+        Ok(system) => Ok(Location::Here(system)),
+        Err(KeyspaceError::NotServedHere { members, .. }) => Ok(Location::Elsewhere(members)),
         // The sender's catalog may be newer than this member's.
         Err(KeyspaceError::NotFound(_) | KeyspaceError::Node(Error::NoLeader)) if is_forwarded => {
             Ok(Location::Elsewhere(Vec::new()))
@@ -117,18 +152,17 @@ async fn locate(shared: &SharedState, method: Method, keyspace: &str, is_forward
 }
 
 /// The member that executes a call audits it. This one does if no member has responded when the call ends.
-async fn forward_audited(
+async fn search_audited(
     shared: &Arc<SharedState>,
-    method: Method,
+    plan: Plan,
     origin: &Origin,
     request: Request<Source>,
-    members: Vec<MemberId>,
 ) -> Result<Routed, Status> {
-    let Some(audit) = shared.audit_log(method) else { return forward(shared, method, origin, request, members).await };
+    let Some(audit) = shared.audit_log(plan.method) else { return search(shared, plan, origin, request).await };
     let keyspace = (origin.keyspace != DEFAULT_KEYSPACE).then(|| origin.keyspace.clone());
     let requester = Requester { connection: request.extensions().get().cloned(), user: None, keyspace };
-    let waiting = audit.guard(&requester, method, None);
-    let routed = forward(shared, method, origin, request, members).await;
+    let waiting = audit.guard(&requester, plan.method, None);
+    let routed = search(shared, plan, origin, request).await;
     let failure = routed.as_ref().err().filter(|failure| failure.code() != Code::ResourceExhausted).cloned();
     match failure {
         Some(failure) => waiting.end(None, (failure.code(), failure.message())).await,
@@ -137,31 +171,55 @@ async fn forward_audited(
     routed
 }
 
-/// Forwards the call, until a member executes it or this one has a replica.
-async fn forward(
+/// Follows the rule, until a member executes the call or it is refused.
+async fn search(
     shared: &Arc<SharedState>,
-    method: Method,
+    plan: Plan,
     origin: &Origin,
     request: Request<Source>,
-    mut members: Vec<MemberId>,
 ) -> Result<Routed, Status> {
-    let mut call = Forward::read(shared, method, origin, request).await?;
-    let deadline = Instant::now() + REPLICA_TIMEOUT;
+    let mut call = Forward::read(shared, plan.method, origin, request).await?;
+    let demand = plan.demand_of(call.message());
+    let deadline = plan.deadline(shared.system.config()).min(Instant::now() + REPLICA_TIMEOUT);
     let mut backoff = Backoff::URGENT;
+    let mut tried = Others::Untried;
     loop {
-        for member in members {
-            if let Some(response) = call.send(member).await? {
-                return Ok(Routed::Responded(call.relay(response).await));
+        let location = locate(shared, plan.method, &origin.keyspace, origin.hop.is_some()).await?;
+        let is_kept_here = matches!(location, Location::Here(_)) && plan.others == Others::Declined;
+        let route = location.route(shared, &plan, demand, if is_kept_here { Others::Declined } else { tried });
+        if route == Route::Refuse(Refusal::SendAway) {
+            tokio::time::sleep(SEND_AWAY_DELAY).await;
+        }
+        match (route, location) {
+            (Route::Here, Location::Here(system)) => {
+                return Ok(Routed::here(system, origin, call.into_local().into(), None));
+            }
+            (Route::Refuse(refusal), Location::Here(system)) => {
+                return Ok(Routed::here(system, origin, call.into_local().into(), Some(refusal_status(refusal))));
+            }
+            (Route::Refuse(refusal), Location::Elsewhere(_)) => return Err(refusal_status(refusal)),
+            (Route::Elsewhere | Route::LastResort, _) if origin.hop.is_some() => {
+                return Ok(decline(origin, call.into_local()));
+            }
+            (Route::Elsewhere | Route::LastResort, location) => {
+                let is_last_resort = route == Route::LastResort;
+                let replica = if let Location::Here(system) = &location { Some(system) } else { None };
+                for member in location.others(shared, &origin.keyspace) {
+                    let hop = Hop::new(plan.began.elapsed(), is_last_resort, replica, call.headers());
+                    if let Some(response) = call.send(member, origin, hop).await? {
+                        return Ok(Routed::Responded(call.relay(response).await));
+                    }
+                }
+                tried = if is_last_resort { Others::Exhausted } else { Others::Declined };
+            }
+            (Route::Wait | Route::Here, _) => {
+                if Instant::now() >= deadline || shared.stopping.is_cancelled() {
+                    return Err(unavailable(&origin.keyspace));
+                }
+                backoff.wait().await;
+                tried = Others::Untried;
             }
         }
-        if Instant::now() >= deadline || shared.stopping.is_cancelled() {
-            return Err(unavailable(&origin.keyspace));
-        }
-        backoff.wait().await;
-        members = match locate(shared, method, &origin.keyspace, origin.is_forwarded).await? {
-            Location::Here(system) => return Ok(Routed::here(system, origin, call.into_local().into())),
-            Location::Elsewhere(members) => members,
-        };
     }
 }
 

@@ -1,5 +1,6 @@
 //! Works out which keyspace a call selects, and carries its client's identity from one member to another.
 
+use crate::auth::simple_token_id;
 use crate::grpc::Source;
 use crate::request::connection::{Connection, Remote, Scope};
 use crate::request::status::keyspace_status;
@@ -7,10 +8,11 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use http::uri::Authority;
 use http::{HeaderMap, HeaderName, HeaderValue, Request};
-use quorate_node::{DEFAULT_KEYSPACE, check_keyspace_name};
+use quorate_node::{DEFAULT_KEYSPACE, Node, check_keyspace_name};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 use tonic::Status;
 
 /// The metadata that selects a keyspace. A response repeats it.
@@ -30,14 +32,48 @@ struct Client {
     is_encrypted: bool,
     common_name: Option<String>,
     client_urls: Option<Vec<String>>,
+    hop: Hop,
+}
+
+/// What a member says about a call that it forwards. One of version 0.4.0 says nothing, and ignores this.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(in crate::grpc) struct Hop {
+    waited_ms: u64,
+    /// Whether no fit replica has taken the call, so that an unfit one should.
+    pub is_last_resort: bool,
+    /// The user of the call's simple token, and the auth revision, if the sender's replica accepts the token.
+    token_user: Option<(String, u64)>,
+}
+
+impl Hop {
+    /// `replica` is this member's, if it has one.
+    pub(super) fn new(waited: Duration, is_last_resort: bool, replica: Option<&Node>, headers: &HeaderMap) -> Self {
+        let token_user = replica.and_then(|replica| replica.vouch_for_token(&simple_token_id(headers)?));
+        Self { waited_ms: waited.as_millis() as u64, is_last_resort, token_user }
+    }
+
+    /// How much of the call's time has passed at the sender.
+    pub(super) fn waited(&self) -> Duration {
+        Duration::from_millis(self.waited_ms)
+    }
+
+    /// Each member lets a token expire by itself, and the client may have used this one only at the sender.
+    pub(super) fn revive_token(&self, replica: &Node, headers: &HeaderMap) {
+        if let Some((user, auth_revision)) = &self.token_user
+            && let Some(token) = simple_token_id(headers)
+        {
+            replica.revive_token(token, user, *auth_revision);
+        }
+    }
 }
 
 pub(in crate::grpc) struct Origin {
     pub keyspace: String,
     /// See [`super::Selected::client_urls`].
     pub client_urls: Option<Arc<[String]>>,
-    /// Whether another member has forwarded the call, which is then not forwarded again.
-    pub is_forwarded: bool,
+    /// Set if another member has forwarded the call, which is then not forwarded again.
+    pub hop: Option<Hop>,
     connection: Option<Arc<Connection>>,
 }
 
@@ -48,6 +84,7 @@ impl Origin {
         let mut connection: Option<Arc<Connection>> = request.extensions().get().cloned();
         let scope = connection.as_ref().map_or(Scope::Any, |connection| connection.scope.clone());
         let keyspace = select(request.headers(), &scope)?;
+        let mut hop = None;
         let client_urls = match &scope {
             Scope::Any => None,
             Scope::Keyspace(_) => {
@@ -69,15 +106,16 @@ impl Origin {
                 });
                 request.extensions_mut().insert(Arc::clone(&original));
                 connection = Some(original);
+                hop = Some(client.hop);
                 client.client_urls.map(Into::into)
             }
         };
-        Ok(Self { keyspace, client_urls, is_forwarded: scope == Scope::Tunnel, connection })
+        Ok(Self { keyspace, client_urls, hop, connection })
     }
 
     /// Adds the headers from which another member reads this origin.
-    pub fn write(&self, headers: &mut HeaderMap) -> Result<(), Status> {
-        let mut client = Client { client_urls: self.client_urls.as_deref().map(Vec::from), ..Client::default() };
+    pub fn write(&self, headers: &mut HeaderMap, hop: Hop) -> Result<(), Status> {
+        let mut client = Client { client_urls: self.client_urls.as_deref().map(Vec::from), hop, ..Client::default() };
         if let Some(connection) = &self.connection {
             client.address = match connection.remote {
                 Remote::Tcp(address) => Some(address),
@@ -153,7 +191,7 @@ mod tests {
     fn only_a_tunnel_can_vouch_for_a_client() {
         let mut headers = HeaderMap::new();
         let mut original = request(Scope::Keyspace("a".into()), Some("zoë@a"), HeaderMap::new());
-        Origin::take(&mut original).unwrap().write(&mut headers).unwrap();
+        Origin::take(&mut original).unwrap().write(&mut headers, Hop::default()).unwrap();
         for (scope, expected) in [(Scope::Tunnel, Some("zoë@a")), (Scope::Any, None)] {
             let mut forwarded = request(scope, None, headers.clone());
             let origin = Origin::take(&mut forwarded).unwrap();

@@ -1,7 +1,7 @@
 //! Asks the replica that would execute a keyspace's calls: for an HTTP health probe, or before a handshake.
 
 use super::origin::Origin;
-use super::{KEYSPACE_HEADER, Location, Routed, locate, route, tunnels, unavailable};
+use super::{KEYSPACE_HEADER, Location, Plan, Routed, locate, route, tunnels, unavailable};
 use crate::grpc::{SharedState, Source, prefix};
 use crate::request::method::Method;
 use bytes::Bytes;
@@ -47,7 +47,7 @@ pub async fn probe(shared: &Arc<SharedState>, keyspace: &str, uri: &Uri, is_forw
                 *response.status_mut() = StatusCode::MISDIRECTED_REQUEST;
                 return Ok(Probed::Relayed(response));
             }
-            Location::Elsewhere(members) => members,
+            elsewhere @ Location::Elsewhere(_) => elsewhere.others(shared, keyspace),
         };
         for member in members {
             let Some(response) = send(shared, member, keyspace, uri).await else { continue };
@@ -94,7 +94,8 @@ async fn call(shared: &Arc<SharedState>, keyspace: &str, method: Method) -> Resu
     let name = HeaderValue::from_str(keyspace).map_err(|error| Status::internal(error.to_string()))?;
     request.headers_mut().insert(KEYSPACE_HEADER, name);
     let origin = Origin::take(&mut request)?;
-    match Box::pin(route(shared, method, &origin, Box::new(request))).await {
+    let plan = Plan::new(method, request.headers(), None);
+    match Box::pin(route(shared, plan, &origin, Box::new(request))).await {
         Routed::Here { keyspace, .. } => Ok(Some(keyspace.map_or_else(|| shared.system.clone(), |named| named.system))),
         Routed::Responded(response) => Status::from_header_map(response.headers()).map_or(Ok(None), Err),
     }

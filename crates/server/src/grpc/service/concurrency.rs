@@ -24,6 +24,7 @@ use quorate_core::{
     Compare, CompareResult as Is, CompareTarget as Target, DeleteRange, KeyRange, LeaseId, Op, Rejection, Revision, Txn,
 };
 use quorate_endpoint::Backoff;
+use quorate_node::serving::Attempt;
 use quorate_node::{Error, LocalKeyspace, WatchControl, WatchCreate, WatchMessage, WatchStream};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::KeyValue;
@@ -185,7 +186,8 @@ impl Waiter {
             failure: vec![op(Request::RequestRange(get(key))), op(Request::RequestRange(oldest(name)))],
         };
         // Runs detached so that it survives cancellation: the key can be cleaned up only if the put's outcome is known.
-        let put = ctx.detached.spawn(cleanup.put(ctx.clone(), key.clone(), request));
+        let put =
+            ctx.detached.spawn(Attempt::scope(Attempt::current(), cleanup.put(ctx.clone(), key.clone(), request)));
         let (response, cleanup) = put.await.map_err(|_| status(Error::Stopped))??;
         let mut header = response.header.unwrap_or_default();
         let mut responses = response.responses.into_iter();

@@ -57,10 +57,6 @@ impl KeepAlives {
 
     async fn renewer(&mut self) -> Result<LeaseRenewer, Status> {
         let ctx = &mut self.session.ctx;
-        // This replica may lose track of the leader. The client's next stream is forwarded.
-        if ctx.system.relieved_by().is_some() {
-            return Err(status(Error::Stopped));
-        }
         // A stream opened before authentication was enabled may have a certificate that now identifies a user.
         if ctx.user().is_none()
             && ctx.system.auth().enabled()
@@ -83,6 +79,7 @@ impl KeepAlives {
         let queued_max = batch.len().min(LeaseRenewer::BATCH_MAX) + LeaseRenewer::BATCH_MAX;
         let mut renewal = pin!(renewer.renew(&batch));
         let mut is_stopping = false;
+        self.session.end.stay.is_renewing = true;
         let response = loop {
             let may_read = self.end.is_none() && self.queued.len() < queued_max;
             tokio::select! {
@@ -98,6 +95,7 @@ impl KeepAlives {
                 }
             }
         };
+        self.session.end.stay.is_renewing = false;
         self.header = Some(with_leader(convert::header(response.header), self.session.ctx.keyspace()));
         self.renewed = self.queued.drain(..response.body.len()).zip(response.body).collect();
         Ok(())

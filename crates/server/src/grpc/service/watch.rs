@@ -34,6 +34,7 @@ pub fn watch(session: Session) -> Body {
         fragmenting: HashSet::new(),
         requests_closed: false,
         unpaced: None,
+        failure: None,
     })
 }
 
@@ -49,6 +50,8 @@ struct WatchResponses {
     requests_closed: bool,
     /// The messages and bytes of the previous batch. They delay the next one, so that no batch waits in memory.
     unpaced: Option<(usize, usize)>,
+    /// Ends the stream, once the last progress notifications have been sent.
+    failure: Option<Box<Status>>,
 }
 
 /// A create request awaiting its response.
@@ -62,6 +65,7 @@ enum Pending {
 enum Event {
     Message(Option<WatchMessage>),
     Request(Option<Bytes>),
+    End(Status),
 }
 
 impl ResponseStream for WatchResponses {
@@ -72,6 +76,9 @@ impl ResponseStream for WatchResponses {
     }
 
     async fn next(&mut self, out: &mut Outbox) -> Result<bool, Status> {
+        if let Some(failure) = self.failure.take() {
+            return Err(*failure);
+        }
         if let Some((messages, bytes)) = self.unpaced.take() {
             self.session.ctx.system.pace_watch(messages, bytes).await;
         }
@@ -89,13 +96,14 @@ impl ResponseStream for WatchResponses {
                 biased;
                 request = request, if takes_requests => Event::Request(request?),
                 message = self.stream.next() => Event::Message(message),
-                failure = end.reached(ctx) => return Err(failure),
+                failure = end.reached(ctx) => Event::End(failure),
             };
             match event {
                 Event::Message(Some(message)) => self.send(message, out),
                 Event::Message(None) => return Err(status(Error::Stopped)),
                 Event::Request(Some(request)) => self.request(request, out).await?,
                 Event::Request(None) => self.requests_closed = true,
+                Event::End(failure) => return self.end_with(failure, out),
             }
         }
         while out.bytes() < BATCH_BYTES
@@ -109,6 +117,20 @@ impl ResponseStream for WatchResponses {
 }
 
 impl WatchResponses {
+    /// Clients resume a stream that ends as unavailable, so this first tells them where to.
+    fn end_with(&mut self, failure: Status, out: &mut Outbox) -> Result<bool, Status> {
+        if failure.code() == Code::Unavailable {
+            for progress in self.stream.final_progress() {
+                self.send(progress, out);
+            }
+        }
+        if out.messages == 0 {
+            return Err(failure);
+        }
+        self.failure = Some(Box::new(failure));
+        Ok(true)
+    }
+
     /// Audits a watcher's creation, even if it was denied. Opening the stream is audited separately.
     async fn audit(&self, create: Bytes, authorized: &Result<(), Status>) {
         let Session { ctx, tracker, .. } = &self.session;
