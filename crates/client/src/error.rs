@@ -235,6 +235,8 @@ pub(crate) mod text {
     pub const LEASE_NOT_FOUND: &str = "etcdserver: requested lease not found";
     pub const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
     pub const NO_LEADER: &str = "etcdserver: no leader";
+    /// What a member that is cut off tells etcd's Go client, whose calls the gRPC proxy passes on.
+    pub const SENT_AWAY: &str = "there is no connection available";
     pub const TOO_MANY_REQUESTS: &str = "etcdserver: too many requests";
     pub const LEARNER: &str = "etcdserver: rpc not supported for learner";
     pub const INVALID_TOKEN: &str = "etcdserver: invalid auth token";
@@ -268,6 +270,7 @@ pub(crate) fn classify(status: &Status) -> Verdict {
     match status.code() {
         // The server checks these before it processes the request.
         Code::Unavailable if status.message() == text::NO_LEADER => Verdict::NotProcessed,
+        Code::Unavailable if status.message() == text::SENT_AWAY => Verdict::NotProcessed,
         Code::Unavailable if status.message().starts_with(REPLACES_LOST_CLUSTER) => Verdict::NotProcessed,
         Code::FailedPrecondition if status.message() == text::LEARNER => Verdict::NotProcessed,
         // etcd sends some rejections with code `Unknown`. They have its prefix, but so do its timeouts, which are not
@@ -440,6 +443,7 @@ mod tests {
         let connect = Status::from_error(Box::new(ConnectError(Box::new(refused))));
         assert_eq!(classify(&connect), Verdict::NotProcessed);
         assert_eq!(classify(&Status::unavailable(text::NO_LEADER)), Verdict::NotProcessed);
+        assert_eq!(classify(&Status::unavailable(text::SENT_AWAY)), Verdict::NotProcessed);
         assert_eq!(classify(&Status::failed_precondition(text::LEARNER)), Verdict::NotProcessed);
 
         let broken = std::io::Error::from(std::io::ErrorKind::BrokenPipe);

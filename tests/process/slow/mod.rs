@@ -6,6 +6,7 @@ mod catalog_only;
 mod catchup;
 mod chaos;
 pub mod corruption;
+mod cut_off;
 mod disaster_recovery;
 mod full_disk;
 mod gateway;

@@ -530,6 +530,25 @@ mod tests {
         }
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn a_silent_connection_stays_open_only_for_forwarded_writes() {
+        let idle = Duration::from_secs(1);
+        for is_write in [false, true] {
+            let (local, mut remote) = duplex(1024);
+            let reader = FrameReader::new(split(Box::new(local) as Box<dyn ByteStream>).0);
+            let pending = PendingRequests::default();
+            let (responder, outcome) = oneshot::channel();
+            pending.lock().insert(1, PendingRequest { sent_at: Instant::now(), bytes: 0, is_write, responder });
+            let from = RemotePeer { member: MemberId::new(1), url: String::new(), positions: Positions::default() };
+            tokio::spawn(read_responses(reader, pending, Arc::default(), idle, Arc::default(), from));
+            assert!(matches!(outcome.await, Ok(Err(PeerError::Lost))));
+            tokio::time::sleep(idle * 3).await;
+            assert_eq!(remote.write_all(&[0]).await.is_ok(), is_write);
+            tokio::time::sleep(idle * LINGER_TIMEOUTS).await;
+            assert!(remote.write_all(&[0]).await.is_err());
+        }
+    }
+
     #[tokio::test]
     async fn requests_are_flushed_through_a_buffered_stream() {
         let (local, remote) = duplex(1 << 10);

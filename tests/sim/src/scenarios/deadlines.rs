@@ -31,6 +31,22 @@ fn a_write_succeeds_soon_after_the_leader_dies() {
 }
 
 #[test]
+fn the_wait_for_memory_counts_towards_the_timeout_of_a_write() {
+    let mut cluster = Cluster::start(3, quorate_node::Config { inflight_bytes_max: 64 << 10, ..config() });
+    let follower = (cluster.leader() + 1) % 3;
+    cluster.set_isolated(follower, true);
+    // Only one of them fits at a time.
+    let put = |node: quorate_node::Node| async move { node.keyspace().put("k", vec![0; 40 << 10]).await };
+    let _first = cluster.spawn(follower, put);
+    cluster.run_for(Duration::from_secs(4));
+    let mut second = cluster.spawn(follower, put);
+    cluster.run_for(Duration::from_millis(6900));
+    assert!(second.is_empty());
+    cluster.run_for(Duration::from_millis(200));
+    second.try_recv().expect("the write is still waiting").unwrap_err();
+}
+
+#[test]
 fn a_restart_of_all_members_waits_only_once_for_one_that_is_silent() {
     let (mut cluster, leader, [follower, silent]) = settled_cluster();
     cluster.set_isolated(silent, true);

@@ -18,6 +18,7 @@ mod slow {
     mod incidents;
     mod recovery;
     mod rivals;
+    mod serving;
 }
 
 use super::fleet::Fleet;

@@ -6,17 +6,17 @@ use crate::machine::ProcessKind;
 use crate::scenarios::fleet::Fleet;
 use quorate_client::{Client, ConnectOptions};
 use quorate_core::LeaseId;
-use quorate_node::{DEFAULT_KEYSPACE, Error};
+use quorate_node::{Config, DEFAULT_KEYSPACE, Error};
 use quorate_proto::etcdserverpb::LeaseKeepAliveRequest;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::Status;
 
-const NAMED: &str = "app";
+pub(super) const NAMED: &str = "app";
 
 /// The machine without a replica of the named keyspace.
-const OUTSIDER: usize = 3;
+pub(super) const OUTSIDER: usize = 3;
 
 const LEASE: LeaseId = LeaseId::new(7);
 
@@ -24,9 +24,14 @@ const LEASE: LeaseId = LeaseId::new(7);
 const FAILURE_MAX: Duration = Duration::from_secs(2);
 
 /// Four servers, with a lease in each keyspace.
-fn start() -> Fleet {
+pub(super) fn start() -> Fleet {
+    start_with(|_| {})
+}
+
+pub(super) fn start_with(configure: fn(&mut Config)) -> Fleet {
     let mut fleet = new_fleet("abcd", 3, 1);
     for machine in &mut fleet.cluster.machines {
+        configure(machine.config_mut());
         machine.process_kind = ProcessKind::Server { request_bytes_max: 1 << 20 };
     }
     fleet.set_dns(&[0, 1, 2, 3], &[0, 1, 2]);
@@ -46,7 +51,7 @@ fn start() -> Fleet {
 }
 
 /// The leader's machine, and a follower's.
-fn roles(fleet: &mut Fleet, keyspace: &str) -> (usize, usize) {
+pub(super) fn roles(fleet: &mut Fleet, keyspace: &str) -> (usize, usize) {
     let leader = fleet.eventually(|fleet| {
         let leaders: Vec<_> = fleet.serving(keyspace).into_iter().filter(|(_, replica)| replica.leads()).collect();
         if let [(machine, _)] = leaders[..] { Ok(machine) } else { Err(format!("{} leaders", leaders.len())) }
@@ -106,7 +111,7 @@ impl Stream {
     }
 }
 
-fn heal(fleet: &mut Fleet) {
+pub(super) fn heal(fleet: &mut Fleet) {
     fleet.cluster.partition(&[]);
     fleet.run_for(Duration::from_secs(3));
 }
