@@ -11,7 +11,7 @@ const ROOT: &str = "--user=root:secret";
 
 /// Returns a cluster, and one of its followers.
 async fn start(etcdctl: &Etcdctl, has_passwords: bool) -> Option<(Cluster, usize)> {
-    let spec = ClusterSpec::new(3).in_namespaces().flag("--bcrypt-cost=4");
+    let spec = ClusterSpec::new(3).in_namespaces();
     let cluster = Cluster::start(spec).await.filter(Cluster::is_quorate)?;
     let leader = cluster.wait_leader().await;
     let etcdctl = etcdctl.with_endpoints(&cluster.endpoints());
