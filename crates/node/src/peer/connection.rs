@@ -33,6 +33,9 @@ const PENDING_REQUESTS_MAX: usize = 8192;
 /// Maximum requests per write.
 const WRITE_BATCH: usize = 256;
 
+/// For how many idle timeouts a silent connection stays open to deliver forwarded writes. Their callers give up sooner.
+const LINGER_TIMEOUTS: u32 = 10;
+
 const CLOSED_IN_HANDSHAKE: &str = "it closed the connection during the handshake, as a member does until it has joined";
 
 /// A connection to a member.
@@ -78,6 +81,8 @@ impl Connection {
 struct PendingRequest {
     sent_at: Instant,
     bytes: usize,
+    /// Whether it forwards writes, which cannot be sent again.
+    is_write: bool,
     responder: oneshot::Sender<Result<PeerResponse, PeerError>>,
 }
 
@@ -247,11 +252,12 @@ async fn write_requests(
             }
             let wal_position = std::mem::take(&mut wal_position);
             let chunk = if let PeerRequest::SnapshotChunk(chunk) = &request { Some(chunk) } else { None };
+            let is_write = matches!(request, PeerRequest::Forward(_));
             let may_compress = compressed.includes(chunk);
             let request = pb::Request { id: next_id, group: group.get(), kind: Some(request), wal_position };
             let before = out.len();
             frame::encode_compressed(&request, may_compress, &mut out);
-            pending.lock().insert(next_id, PendingRequest { sent_at, bytes: out.len() - before, responder });
+            pending.lock().insert(next_id, PendingRequest { sent_at, bytes: out.len() - before, is_write, responder });
             next_id += 1;
         }
         traffic.begin_write(out.len());
@@ -300,6 +306,7 @@ async fn read_responses(
 ) {
     let mut last_activity = Instant::now();
     let mut timeout = idle_timeout;
+    let mut must_linger = false;
     loop {
         let has_pending = !pending.lock().is_empty();
         let response = tokio::select! {
@@ -335,6 +342,7 @@ async fn read_responses(
                     patience = ?timeout,
                     "peer timed out with requests pending; closing connection"
                 );
+                must_linger = pending.lock().values().any(|request| request.is_write);
                 break;
             }
         };
@@ -355,6 +363,12 @@ async fn read_responses(
     closed.notify_waiters();
     closed.notify_one();
     fail_pending(&pending);
+    if must_linger {
+        // After a short outage the kernel delivers what it still has. If the socket were closed, the first response would
+        // reset the connection and discard the rest. The callers learn their results from the log.
+        let until_end = async { while reader.next::<pb::Response>().await.is_ok() {} };
+        let _ = tokio::time::timeout(idle_timeout * LINGER_TIMEOUTS, until_end).await;
+    }
 }
 
 /// Excludes abandoned requests. Otherwise retries would keep extending the timeout of a dead connection.
@@ -513,10 +527,29 @@ mod tests {
             // Idle time before the request does not count.
             tokio::time::sleep(idle * 9 / 10).await;
             let (responder, mut outcome) = oneshot::channel();
-            pending.lock().insert(1, PendingRequest { sent_at: Instant::now(), bytes, responder });
+            pending.lock().insert(1, PendingRequest { sent_at: Instant::now(), bytes, is_write: false, responder });
             tokio::time::sleep(idle * 9 / 10 + transfer_time(bytes)).await;
             assert!(outcome.try_recv().is_err(), "the timeout has not expired yet");
             assert!(matches!(outcome.await, Ok(Err(PeerError::Lost))));
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_silent_connection_stays_open_only_for_forwarded_writes() {
+        let idle = Duration::from_secs(1);
+        for is_write in [false, true] {
+            let (local, mut remote) = duplex(1024);
+            let reader = FrameReader::new(split(Box::new(local) as Box<dyn ByteStream>).0);
+            let pending = PendingRequests::default();
+            let (responder, outcome) = oneshot::channel();
+            pending.lock().insert(1, PendingRequest { sent_at: Instant::now(), bytes: 0, is_write, responder });
+            let from = RemotePeer { member: MemberId::new(1), url: String::new(), positions: Positions::default() };
+            tokio::spawn(read_responses(reader, pending, Arc::default(), idle, Arc::default(), from));
+            assert!(matches!(outcome.await, Ok(Err(PeerError::Lost))));
+            tokio::time::sleep(idle * 3).await;
+            assert_eq!(remote.write_all(&[0]).await.is_ok(), is_write);
+            tokio::time::sleep(idle * LINGER_TIMEOUTS).await;
+            assert!(remote.write_all(&[0]).await.is_err());
         }
     }
 

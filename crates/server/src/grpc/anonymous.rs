@@ -4,7 +4,7 @@
 //! of the connection that has the most. A call leaves the allowance once its request is complete or its first watcher is
 //! authorized, so only unfinished requests and idle streams are evicted.
 
-use super::{KeyspaceBudget, error_response};
+use super::KeyspaceBudget;
 use crate::auth::{Credentials, Tokens, certificate_user};
 use crate::request::connection::Remote;
 use crate::request::limits::Limit;
@@ -110,9 +110,8 @@ impl Seat {
         self.evicted.run_until_cancelled(work).await.ok_or_else(|| Limit::Requests.stream_error())
     }
 
-    /// Returns the response of `call`, and ends either if the call is evicted.
-    pub async fn serve(self: Arc<Self>, call: impl Future<Output = Response<Body>>) -> Response<Body> {
-        let response = self.unless_evicted(call).await.unwrap_or_else(|failure| error_response(&failure));
+    /// Keeps the seat while `response` streams, and ends the stream if the call is evicted.
+    pub fn keep_while_streaming(self: Arc<Self>, response: Response<Body>) -> Response<Body> {
         response.map(|body| {
             let Body::Stream(items) = body else { return body };
             Body::Stream(Box::pin(stream::unfold(Some((self, items)), async |open| {

@@ -97,7 +97,7 @@ impl Method {
             Self::UserGet | Self::UserList | Self::RoleGet | Self::RoleList => None,
             // It affects only the token that the caller has presented.
             Self::SignOut => None,
-            // A renewal must not wait for a slow replica. A relieved one ends the stream.
+            // A renewal must not wait for a slow replica.
             Self::LeaseKeepAlive => None,
         }
     }

@@ -5,6 +5,7 @@ use base64::prelude::BASE64_STANDARD;
 use quorate_client::KeyValue;
 use quorate_interop::kubernetes::Object;
 use serde_json::{Value, json};
+use std::fmt::Write as _;
 
 use crate::context::Context;
 use crate::error::{CliError, Exit};

@@ -1,7 +1,7 @@
 //! Forwards one call to a member, and relays its response. A call is sent to another member only if it was not
 //! executed, or changes nothing.
 
-use super::origin::Origin;
+use super::origin::{Hop, Origin};
 use super::{NOT_SERVED_HEADER, tunnels};
 use crate::grpc::admission::{Admission, class_of};
 use crate::grpc::relay::{framed, relayed_headers, response_data};
@@ -37,8 +37,6 @@ pub(super) struct Forward {
     payer: Payer,
     method: Method,
     head: request::Parts,
-    /// The headers for the other member.
-    headers: HeaderMap,
     /// The only message, with its prefix. `None` if the client sends a stream.
     message: Option<Bytes>,
     /// The stream. It also keeps a single message counted against the in-flight limit.
@@ -48,6 +46,8 @@ pub(super) struct Forward {
 /// A call that a member has accepted.
 pub(super) struct Accepted {
     member: MemberId,
+    /// Those of the request, in case it must be sent again.
+    headers: HeaderMap,
     response: Response<Incoming>,
     /// Connects the client's stream to the member.
     connect: oneshot::Sender<Messages>,
@@ -128,11 +128,7 @@ impl Forward {
             requests.take_body().drain_in_background(head.extensions.get());
             message = Some(framed(&only?)?);
         }
-        let mut headers = relayed_headers(head.headers.clone());
-        origin.write(&mut headers)?;
-        // A call from the JSON gateway has none.
-        headers.insert(http::header::CONTENT_TYPE, crate::grpc::CONTENT_TYPE);
-        let call = Self { shared: Arc::clone(shared), budget, payer, method, head, headers, message, requests };
+        let call = Self { shared: Arc::clone(shared), budget, payer, method, head, message, requests };
         if method.class().policy().may_return_much {
             let waited = call.admission().wait_for_response_room().await;
             waited.inspect_err(|failure| shared.metrics.count_if_limited(failure))?;
@@ -140,8 +136,26 @@ impl Forward {
         Ok(call)
     }
 
+    /// The client's headers.
+    pub fn headers(&self) -> &HeaderMap {
+        &self.head.headers
+    }
+
+    /// The request, unless the client sends a stream.
+    pub fn message(&self) -> Option<&[u8]> {
+        self.message.as_ref()?.get(PREFIX_BYTES..)
+    }
+
     /// `None` if another member should be tried.
-    pub async fn send(&mut self, member: MemberId) -> Result<Option<Accepted>, Status> {
+    pub async fn send(&mut self, member: MemberId, origin: &Origin, hop: Hop) -> Result<Option<Accepted>, Status> {
+        let mut headers = relayed_headers(self.head.headers.clone());
+        origin.write(&mut headers, hop)?;
+        // A call from the JSON gateway has none.
+        headers.insert(http::header::CONTENT_TYPE, crate::grpc::CONTENT_TYPE);
+        self.send_with(member, headers).await
+    }
+
+    async fn send_with(&mut self, member: MemberId, headers: HeaderMap) -> Result<Option<Accepted>, Status> {
         let Some(mut sender) = tunnels::sender(&self.shared, member).await else { return Ok(None) };
         // A stream can be read only once, so it is held back until the member has responded.
         let (connect, connected) = oneshot::channel::<Messages>();
@@ -154,7 +168,7 @@ impl Forward {
         };
         let request = Request::post(format!("http://member{}", self.method.path())).body(body);
         let mut request = request.map_err(|error| Status::internal(error.to_string()))?;
-        *request.headers_mut() = self.headers.clone();
+        *request.headers_mut() = headers.clone();
         let response = tokio::select! {
             biased;
             response = sender.try_send_request(request) => response,
@@ -162,7 +176,7 @@ impl Forward {
         };
         match response {
             Ok(response) if response.headers().contains_key(NOT_SERVED_HEADER) => Ok(None),
-            Ok(response) => Ok(Some(Accepted { member, response, connect })),
+            Ok(response) => Ok(Some(Accepted { member, headers, response, connect })),
             Err(error) if error.message().is_some() || !self.method.can_write() => Ok(None),
             Err(error) => Err(lost(&error.into_error().to_string())),
         }
@@ -180,13 +194,13 @@ impl Forward {
     }
 
     /// Receives a unary response. If that does not fit and the call only reads, waits for memory and sends it again.
-    async fn receive_unary(&mut self, member: MemberId, mut response: Response<Incoming>) -> Result<Bytes, Status> {
-        let request = self.message.as_deref().and_then(|message| message.get(PREFIX_BYTES..)).unwrap_or_default();
+    async fn receive_unary(&mut self, mut accepted: Accepted) -> Result<Bytes, Status> {
+        let request = self.message().unwrap_or_default();
         let only_reads = class_of(self.method, request).policy().may_return_much;
         let began = Instant::now();
         let mut reserved: Option<Charge> = None;
         loop {
-            let bytes = match receive_if_it_fits(&self.payer, response, reserved.take(), only_reads).await? {
+            let bytes = match receive_if_it_fits(&self.payer, accepted.response, reserved.take(), only_reads).await? {
                 Ok(message) => return Ok(message),
                 Err(bytes) => bytes,
             };
@@ -194,21 +208,23 @@ impl Forward {
             let (turn, charge) = waited.inspect_err(|failure| self.shared.metrics.count_if_limited(failure))?;
             turn.finish(true);
             reserved = Some(charge);
-            response = self.send(member).await?.ok_or_else(|| lost("the member no longer serves"))?.response;
+            let resent = self.send_with(accepted.member, accepted.headers).await?;
+            accepted = resent.ok_or_else(|| lost("the member no longer serves"))?;
         }
     }
 
-    pub async fn relay(mut self, Accepted { member, response, connect }: Accepted) -> Response<Body> {
+    pub async fn relay(mut self, accepted: Accepted) -> Response<Body> {
         self.shared.metrics.forwarded.increment();
-        if let Some(failure) = Status::from_header_map(response.headers()) {
+        if let Some(failure) = Status::from_header_map(accepted.response.headers()) {
             return error_response(&failure);
         }
         if self.method.kind() == Kind::Unary {
-            return match self.receive_unary(member, response).await {
+            return match self.receive_unary(accepted).await {
                 Ok(message) => ok_response(Body::Unary(message)),
                 Err(failure) => error_response(&failure),
             };
         }
+        let Accepted { member, response, connect, .. } = accepted;
         let Self { shared, payer, method, message, requests, .. } = self;
         // An invalid request resets the stream. The client gets the cause instead of the reset.
         let invalid = Arc::new(OnceLock::new());

@@ -18,6 +18,7 @@ mod slow {
     mod incidents;
     mod recovery;
     mod rivals;
+    mod serving;
     mod sick_member;
 }
 
