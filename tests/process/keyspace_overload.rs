@@ -125,6 +125,89 @@ async fn leaked_connections() {
     assert_ne!(fleet.metric(0, r#"quorate_connections_dropped_total{reason="keyspace_share"}"#).await, 0);
 }
 
+mod without_login {
+    use super::*;
+    use bytes::Bytes;
+    use h2::client::SendRequest;
+    use quorate_proto::etcdserverpb::{self as pb, auth_client::AuthClient};
+    use tokio::task::JoinSet;
+
+    const PASSWORD: &str = "password";
+
+    /// A fleet in which `busy` has authentication on.
+    async fn start_locked(flag: &str) -> Option<Fleet> {
+        let fleet = Fleet::start(flag).await?;
+        let mut auth = AuthClient::new(fleet.channel(0, "busy"));
+        let root = pb::AuthUserAddRequest { name: "root".into(), password: PASSWORD.into(), ..Default::default() };
+        auth.user_add(root).await.unwrap();
+        auth.user_grant_role(pb::AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() }).await.unwrap();
+        auth.auth_enable(pb::AuthEnableRequest {}).await.unwrap();
+        Some(fleet)
+    }
+
+    async fn log_in_and_put(fleet: &Fleet, member: usize) -> Result<(), quorate_client::Error> {
+        let options = ConnectOptions::new().timeout(WAIT_TIMEOUT).user("root", PASSWORD);
+        let client = Client::connect([fleet.0.keyspace_endpoint(member, "busy")], options).await?;
+        client.put("k", vec![7; VALUE_BYTES], None).await.map(drop)
+    }
+
+    /// The connection lives as long as `drivers`.
+    async fn connect(address: &str, drivers: &mut JoinSet<Result<(), h2::Error>>) -> SendRequest<Bytes> {
+        let (client, driver) = h2::client::handshake(TcpStream::connect(address).await.unwrap()).await.unwrap();
+        drivers.spawn(driver);
+        client
+    }
+
+    /// Begins a call, and resolves when the member has ended it.
+    async fn stall(client: SendRequest<Bytes>, path: &str, start: &'static [u8]) -> Result<(), h2::Error> {
+        let request = http::Request::post(format!("http://x/{path}")).header("content-type", "application/grpc");
+        let (response, mut body) = client.ready().await?.send_request(request.body(()).unwrap(), false)?;
+        body.send_data(start.into(), false)?;
+        response.await?.into_body().trailers().await.map(drop)
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn stalled_calls_leave_the_share_to_its_users() {
+        const CALLS: usize = 600;
+        const HALF_SENT: &[u8] = b"\0\0\0\0\x09\x0a";
+        // The share is 200 calls, and the allowance for anonymous ones is 50.
+        let Some(fleet) = start_locked("--max-concurrent-requests=400").await else { return };
+        for member in [0, FORWARDER] {
+            for (path, start, open_max) in [
+                ("etcdserverpb.Watch/Watch", &[][..], 50),
+                ("etcdserverpb.Auth/Authenticate", HALF_SENT, 220),
+                ("etcdserverpb.KV/Put", HALF_SENT, 220),
+            ] {
+                let mut drivers = JoinSet::new();
+                let client = connect(&fleet.address(member, "busy"), &mut drivers).await;
+                let mut calls: JoinSet<_> = (0..CALLS).map(|_| stall(client.clone(), path, start)).collect();
+                while calls.len() > open_max {
+                    drop(tokio::time::timeout(WAIT_TIMEOUT, calls.join_next()).await.expect(path));
+                }
+                let outcome = log_in_and_put(&fleet, member).await;
+                assert!(outcome.is_ok(), "beside {path} on m{member}: {outcome:?}");
+                drop(drivers);
+                fleet.wait_released("quorate_requests_open").await;
+            }
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn idle_connections_give_way_to_new_ones() {
+        let Some(fleet) = start_locked("--max-connections=40").await else { return };
+        let mut drivers = JoinSet::new();
+        let mut idle = Vec::new();
+        for (member, port) in [(0, "busy"), (FORWARDER, "busy"), (0, "default")] {
+            for _ in 0..30 {
+                idle.push(connect(&fleet.address(member, port), &mut drivers).await);
+            }
+            eventually("a user to be served", async || log_in_and_put(&fleet, member).await).await;
+        }
+        fleet.assert_others_serve("busy").await;
+        assert_ne!(fleet.metric(0, r#"quorate_connections_dropped_total{reason="no_login"}"#).await, 0);
+    }
+}
+
 mod slow {
     use super::*;
 

@@ -38,7 +38,6 @@ impl ServerConfig {
         special_values::resolve(settings)?;
         let mut node = NodeOptions::default();
         node.zone = Some(settings.text("zone").trim().to_owned()).filter(|zone| !zone.is_empty());
-        node.memory_bytes = super::memory_bytes(settings)?;
         node.disable_compression = !settings.boolean("compression")?;
         node.disable_early_commit = !settings.boolean("early-commit")?;
         // A negative duration reads as zero, but is probably meant as "forever".

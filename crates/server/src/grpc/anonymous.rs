@@ -3,11 +3,14 @@
 //! While authentication is on, they share a small allowance instead. When that is full, a new call evicts the oldest one
 //! of the connection that has the most. A call leaves the allowance once its request is complete or its first watcher is
 //! authorized, so only unfinished requests and idle streams are evicted.
+//!
+//! A caller cannot always be judged at once: its token may be newer than this replica, or its call must be forwarded.
+//! The [`Standing`] of its connection then decides.
 
 use super::KeyspaceBudget;
 use crate::auth::{Credentials, Tokens, certificate_user};
 use crate::request::connection::Remote;
-use crate::request::limits::Limit;
+use crate::request::limits::{Account, Limit, Payer, Received};
 use crate::transport::{Body, StreamItem};
 use futures::{FutureExt, StreamExt, stream};
 use http::Response;
@@ -15,6 +18,8 @@ use parking_lot::Mutex;
 use quorate_node::Node;
 use quorate_node::budget::{Charge, Use};
 use std::collections::BTreeMap;
+use std::num::NonZeroUsize;
+use std::ptr::NonNull;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
@@ -35,6 +40,48 @@ pub fn is_anonymous(tokens: &Tokens, keyspace: &Node, credentials: &Credentials)
         }),
     };
     caller.is_none_or(|caller| auth.check_user(&caller).is_err())
+}
+
+/// How far a keyspace trusts a call whose caller has yet to be judged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Standing {
+    /// It has authorized an earlier call on the same connection.
+    Trusted,
+    /// The call may use the first half of the keyspace's share, so that a new client's burst is not cut short.
+    Unknown,
+    /// That half is used up, so the call counts as anonymous until it is authorized.
+    Doubted,
+}
+
+impl Standing {
+    pub fn of(budget: &KeyspaceBudget, account: Option<&Arc<Account>>) -> Self {
+        if account.is_some_and(|account| account.trusted_by() == Some(identity(budget))) {
+            return Self::Trusted;
+        }
+        // A keyspace may have half of the cap.
+        let is_half_used = budget.used(Use::Calls) > budget.cap(Use::Calls) / 4 || budget.is_low();
+        if is_half_used { Self::Doubted } else { Self::Unknown }
+    }
+
+    /// Starts the charge for the call's requests.
+    pub fn received(self, payer: &Payer) -> Received {
+        match self {
+            Self::Trusted => payer.received(Use::Requests),
+            Self::Unknown => payer.received(Use::Requests).within_half(),
+            Self::Doubted => payer.received(Use::AnonymousRequests),
+        }
+    }
+}
+
+/// Records that the keyspace of `budget` has authorized a call on the connection of `payer`.
+pub fn trust(budget: &KeyspaceBudget, payer: &Payer) {
+    if let Some(account) = &payer.account {
+        account.set_trusted_by(identity(budget));
+    }
+}
+
+fn identity(budget: &KeyspaceBudget) -> NonZeroUsize {
+    NonNull::from(budget).addr()
 }
 
 /// One keyspace's anonymous calls.

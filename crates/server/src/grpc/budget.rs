@@ -3,7 +3,7 @@
 use super::anonymous::Seats;
 use crate::auth::Passwords;
 use crate::config::Limits;
-use crate::request::limits::{Queue, connections_max, with_call_caps};
+use crate::request::limits::{Queue, Strangers, connections_max, with_call_caps};
 use crate::telemetry::activity::{self, Activity};
 use crate::telemetry::metrics::Traffic;
 use parking_lot::RwLock;
@@ -20,6 +20,8 @@ pub struct KeyspaceBudget {
     share: Budget,
     /// The calls of clients that have not logged in.
     pub anonymous: Seats,
+    /// The connections that are bound to the keyspace, as long as they may be closed for another.
+    pub strangers: Strangers,
     /// Writes that are executing, or waiting for that.
     pub writes: Queue,
     /// Calls that wait for the keyspace's rate limit.
@@ -47,6 +49,7 @@ impl KeyspaceBudget {
         Arc::new(Self {
             share: self.share.keyspace(keyspace),
             anonymous: Seats::default(),
+            strangers: Strangers::default(),
             writes: self.writes.neighbour(),
             over_rate: self.over_rate.neighbour(),
             large_responses: self.large_responses.neighbour(),
@@ -76,6 +79,7 @@ impl Budgets {
         let total = Arc::new(KeyspaceBudget {
             share,
             anonymous: Seats::default(),
+            strangers: Strangers::default(),
             writes: Queue::for_writes(),
             over_rate: Queue::single_file(),
             large_responses: Queue::single_file(),

@@ -73,6 +73,11 @@ impl Source {
         Self::Local(Mutex::new(Box::pin(frames.fuse())))
     }
 
+    /// A frame that has been read before. It is charged again, like one from a client.
+    pub fn again(frame: Bytes) -> Self {
+        Self::Client(RequestBody::Complete(Some(frame)))
+    }
+
     /// The request's only message, if it has arrived with the headers and is not compressed.
     pub fn peek(&self) -> Option<&[u8]> {
         let Self::Client(RequestBody::Complete(Some(frame))) = self else { return None };

@@ -35,7 +35,7 @@ use crate::request::headers::STATUS_HEADER;
 use crate::request::method::{Kind, Method, unknown_method};
 use crate::transport::Body;
 pub use admission::{blame_lost_leader, take_slot};
-pub use anonymous::{Seat, is_anonymous};
+pub use anonymous::{Seat, Standing, is_anonymous};
 pub use budget::KeyspaceBudget;
 use call::{Call, UnaryCall};
 use futures::{FutureExt, StreamExt};
@@ -88,7 +88,7 @@ async fn serve_boxed(shared: Arc<SharedState>, mut request: BoxedRequest) -> Res
         Ok(parsed) => parsed,
         Err(failure) => return reject(*request, &failure),
     };
-    let keyspace = origin.as_ref().map_or(DEFAULT_KEYSPACE, |origin| &origin.keyspace);
+    let keyspace = keyspace_of(origin.as_deref());
     let mut budget = shared.budgets.of(keyspace);
     let has_room = admission::check_not_overloaded(&budget, method, &request);
     let mut slot = match has_room.and_then(|()| take_slot(&budget, method, request.extensions())) {
@@ -111,7 +111,7 @@ async fn serve_boxed(shared: Arc<SharedState>, mut request: BoxedRequest) -> Res
         let (mut selected, mut refused) = (None, None);
         if let Some(origin) = &origin {
             // Boxed so that it does not enlarge the future of calls to the default keyspace.
-            match Box::pin(routing::route(&shared, plan, origin, request)).await {
+            match Box::pin(routing::route(&shared, plan, origin, request, &mut slot)).await {
                 Routed::Here { request: returned, keyspace, refusal } => {
                     request = returned;
                     selected = keyspace;
@@ -126,7 +126,11 @@ async fn serve_boxed(shared: Arc<SharedState>, mut request: BoxedRequest) -> Res
         // The client is looking for the leader, and has found it.
         let announces_leader = request.headers().contains_key(relay::LEADER_HEADER) && node.leads();
         let mut call = Call::parse(&shared, plan, selected, refused, Arc::clone(&budget), &mut request);
-        let is_anonymous = !method.rule().needs_authentication() && call.ctx.is_anonymous();
+        // A tunnel carries the calls of many clients.
+        let account =
+            call.ctx.payer.account.as_ref().filter(|_| origin.as_ref().is_none_or(|origin| origin.hop.is_none()));
+        let needs_check = !method.rule().needs_authentication() || Standing::of(&budget, account) == Standing::Doubted;
+        let is_anonymous = needs_check && call.ctx.is_anonymous();
         let seat = is_anonymous.then(|| Seat::take(&call.ctx.budget, call.ctx.remote));
         let outcome = match &seat {
             Some(seat) => {
@@ -154,7 +158,17 @@ async fn serve_boxed(shared: Arc<SharedState>, mut request: BoxedRequest) -> Res
             },
         }
         plan.was_withdrawn = true;
+        if slot.is_none() {
+            match take_slot(&budget, method, request.extensions()) {
+                Ok(taken) => slot = Some(taken),
+                Err(failure) => return reject_at_limit(&shared, keyspace_of(origin.as_deref()), *request, failure),
+            }
+        }
     }
+}
+
+fn keyspace_of(origin: Option<&Origin>) -> &str {
+    origin.map_or(DEFAULT_KEYSPACE, |origin| &origin.keyspace)
 }
 
 fn method_of(request: &Request<Source>) -> Result<Method, Status> {

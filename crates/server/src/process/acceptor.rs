@@ -1,21 +1,22 @@
 //! Accepts client connections, completes the TLS handshake, and serves each connection in its own task.
 //!
 //! At most `connections_max` client connections are open, plus separate allowances for the metrics listeners and for
-//! other members' tunnels; further ones wait in the backlog. A connection that sends no request in time is closed. At
-//! shutdown, in-flight requests get a limited time to finish.
+//! other members' tunnels; further ones wait in the backlog, or replace one that has [not logged in](Strangers). A
+//! connection that sends no request in time is closed. At shutdown, in-flight requests get a limited time to finish.
 
 use crate::auth::KeyspaceCa;
 use crate::config::{Limits, ServerConfig};
-use crate::grpc::{self, SharedState};
+use crate::grpc::{self, KeyspaceBudget, SharedState};
 use crate::http::{Dispatcher, StartupGate};
 use crate::request::connection::{Connection, Remote, Scope};
-use crate::request::limits::{Account, connections_max};
+use crate::request::limits::{Account, Strangers, connections_max};
 use crate::request::readiness::Readiness;
 use crate::telemetry::close::CloseReason;
 use crate::transport::listener::{ListenSocket, Listener, PROBE_CONNECTIONS_MAX, Serves, TlsMode, configure_socket};
 use crate::transport::{self, ConnectionPermit, Stream, Transport, finish_handshake, poll_on_wake};
+use futures::FutureExt;
 use quorate_endpoint::Backoff;
-use quorate_node::budget::Use;
+use quorate_node::budget::{Charge, Use};
 use quorate_node::env;
 use quorate_tls::{Accepted, Revocable};
 use std::io;
@@ -36,12 +37,22 @@ const TUNNELS_MAX: usize = 256;
 /// an election, so that its clients and probes see a delay instead of an error.
 const READY_GRACE: Duration = Duration::from_secs(3);
 
+/// How long a connection has to log in, before it may be closed for one that waits to be accepted.
+const LOGIN_GRACE: Duration = Duration::from_secs(2);
+
+/// What a connection holds from the moment that it is accepted.
+struct Place {
+    permit: OwnedSemaphorePermit,
+    account: Arc<Account>,
+}
+
 /// Accepts and serves connections.
 #[derive(Clone)]
 pub struct Acceptor {
     gate: Arc<StartupGate>,
     limits: Limits,
     connections: Arc<Semaphore>,
+    strangers: Arc<Strangers>,
     probes: Arc<Semaphore>,
     tunnels: Arc<Semaphore>,
     /// `--client-cert-auth`: the common name in a client's certificate is its user name.
@@ -74,6 +85,7 @@ impl Acceptor {
             keyspace_domain: keyspace_domain.map(Into::into),
             limits: limits.clone(),
             connections: Arc::new(Semaphore::new(connections_max.min(Semaphore::MAX_PERMITS))),
+            strangers: Arc::default(),
             probes: Arc::new(Semaphore::new(PROBE_CONNECTIONS_MAX)),
             tunnels: Arc::new(Semaphore::new(TUNNELS_MAX)),
             readiness: None,
@@ -123,10 +135,8 @@ impl Acceptor {
             // here.
             let permit = tokio::select! {
                 () = self.stop.cancelled() => return,
-                permit = Arc::clone(permits).acquire_owned() => permit,
+                permit = self.wait_for_permit(permits) => permit,
             };
-            // The semaphore is never closed.
-            let Ok(permit) = permit else { return };
             let accepted = tokio::select! {
                 () = self.stop.cancelled() => return,
                 accepted = self.accept_one(&mut listener, permit) => accepted,
@@ -136,6 +146,23 @@ impl Acceptor {
                 tokio::time::sleep(Backoff::URGENT.longest()).await;
             }
         }
+    }
+
+    async fn wait_for_permit(&self, permits: &Arc<Semaphore>) -> OwnedSemaphorePermit {
+        let mut acquired = std::pin::pin!(Arc::clone(permits).acquire_owned());
+        loop {
+            let is_full = Arc::ptr_eq(permits, &self.connections) && permits.available_permits() == 0;
+            if is_full && self.may_need_login() {
+                self.strangers.evict(LOGIN_GRACE);
+            }
+            if let Ok(permit) = tokio::time::timeout(LOGIN_GRACE / 4, &mut acquired).await {
+                return permit.expect("the semaphore is never closed");
+            }
+        }
+    }
+
+    fn may_need_login(&self) -> bool {
+        self.gate.shared().is_some_and(|shared| shared.system.auth().enabled() || shared.system.has_named_keyspaces())
     }
 
     async fn accept_one(&self, listener: &mut Listener, permit: OwnedSemaphorePermit) -> io::Result<()> {
@@ -180,11 +207,25 @@ impl Acceptor {
     ) {
         let acceptor = self.clone();
         let stream = Box::new(stream);
-        match tls {
-            TlsMode::Off => self.tasks.spawn(acceptor.connection(stream, peer, serves, permit)),
-            TlsMode::Required(tls) => self.tasks.spawn(acceptor.serve_tls(stream, tls, peer, serves, permit)),
-            TlsMode::Optional(tls) => self.tasks.spawn(acceptor.detect_tls(stream, tls, peer, serves, permit)),
+        let remote = peer.remote;
+        let is_client = Arc::ptr_eq(permit.semaphore(), &self.connections);
+        let account = Arc::new(Account::default());
+        let place = Place { permit, account: Arc::clone(&account) };
+        let served = match tls {
+            TlsMode::Off => acceptor.connection(stream, peer, serves, place).boxed(),
+            TlsMode::Required(tls) => acceptor.serve_tls(stream, tls, peer, serves, place).boxed(),
+            TlsMode::Optional(tls) => acceptor.detect_tls(stream, tls, peer, serves, place).boxed(),
         };
+        let (strangers, gate) = (Arc::clone(&self.strangers), Arc::clone(&self.gate));
+        self.tasks.spawn(async move {
+            tokio::select! {
+                biased;
+                () = served => {}
+                () = poll_on_wake(strangers.evicted(&account)), if is_client => {
+                    gate.metrics.closes.record(remote, CloseReason::NoLogin, "the member has too many connections");
+                }
+            }
+        });
     }
 
     /// Serves a connection with or without TLS, depending on its first byte.
@@ -194,13 +235,13 @@ impl Acceptor {
         tls: quorate_tls::Server,
         peer: Connection,
         serves: Serves,
-        permit: OwnedSemaphorePermit,
+        place: Place,
     ) {
         let mut socket = Box::new(transport::Socket::new(stream));
         let is_tls = tokio::time::timeout(self.limits.header_read_timeout, socket.starts_with(TLS_HANDSHAKE_RECORD));
         match finish_handshake(is_tls, self.stop.cancelled()).await {
-            Some(Ok(Ok(true))) => self.serve_tls(socket, tls, peer, serves, permit).await,
-            Some(Ok(Ok(false))) => self.connection(socket, peer, serves, permit).await,
+            Some(Ok(Ok(true))) => self.serve_tls(socket, tls, peer, serves, place).await,
+            Some(Ok(Ok(false))) => self.connection(socket, peer, serves, place).await,
             Some(Err(_)) => {
                 self.gate.metrics.closes.record(peer.remote, CloseReason::HeaderTimeout, "no data arrived in time")
             }
@@ -216,7 +257,7 @@ impl Acceptor {
         tls: quorate_tls::Server,
         mut peer: Connection,
         serves: Serves,
-        permit: OwnedSemaphorePermit,
+        place: Place,
     ) {
         let address = match peer.remote {
             Remote::Tcp(address) => Some(address),
@@ -252,25 +293,25 @@ impl Acceptor {
             }
             None => Box::new(tls.revocable(stream)),
         };
-        self.connection(stream, peer, serves, permit).await;
+        self.connection(stream, peer, serves, place).await;
     }
 
-    async fn connection(self, stream: Box<dyn Stream>, peer: Connection, serves: Serves, permit: OwnedSemaphorePermit) {
+    async fn connection(self, stream: Box<dyn Stream>, peer: Connection, serves: Serves, place: Place) {
+        let Place { permit, account } = place;
         // Held here as well, because the socket lingers after the dispatcher is dropped.
         let permit = Arc::new(ConnectionPermit::new(Arc::clone(&self.gate.metrics), permit));
         let remote = peer.remote;
         let closes = &self.gate.metrics.closes;
-        let account = Arc::new(Account::default());
         if let Some(shared) = self.gate.shared() {
             account.open(&shared.budgets.total);
         }
-        let _keyspace_permit = match (&peer.scope, self.gate.shared()) {
+        let bound = match (&peer.scope, self.gate.shared()) {
             (Scope::Keyspace(name), Some(shared)) => {
-                let Ok(permit) = shared.budgets.of(name).try_charge(Use::BoundConnections, 1) else {
+                let Some(bound) = bind(shared, name) else {
                     let detail = format!("keyspace {name:?} has too many connections");
                     return closes.record(remote, CloseReason::KeyspaceShare, &detail);
                 };
-                Some(permit)
+                Some(bound)
             }
             (Scope::Keyspace(_), None) | (Scope::Any | Scope::Tunnel, _) => None,
         };
@@ -310,7 +351,16 @@ impl Acceptor {
             account: Arc::clone(&account),
             keyspace_domain,
         };
+        let evicted = async {
+            match &bound {
+                Some((budget, _)) => budget.strangers.evicted(&account).await,
+                None => std::future::pending().await,
+            }
+        };
         tokio::select! {
+            () = poll_on_wake(evicted) => {
+                closes.record(remote, CloseReason::NoLogin, "its keyspace has too many connections");
+            }
             () = transport.serve(stream, dispatcher, self.graceful_shutdown(serves)) => {}
             // A scraper that stalls holds one of few connections.
             () = poll_on_wake(account.monitor(serves == Serves::Metrics)) => {
@@ -340,4 +390,15 @@ impl Acceptor {
             () = probe_expired => {}
         }
     }
+}
+
+/// Counts a connection against its keyspace's share, if necessary in place of one that has not logged in.
+fn bind(shared: &SharedState, keyspace: &str) -> Option<(Arc<KeyspaceBudget>, Charge)> {
+    let budget = shared.budgets.of(keyspace);
+    let charge = budget.try_charge(Use::BoundConnections, 1).ok().or_else(|| {
+        let is_open = shared.system.in_keyspace(keyspace).is_ok_and(|replica| !replica.auth().enabled());
+        // The new connection cannot wait, so the old one gets no grace.
+        (!is_open && budget.strangers.evict(Duration::ZERO)).then(|| budget.charge(Use::BoundConnections, 1))
+    })?;
+    Some((budget, charge))
 }

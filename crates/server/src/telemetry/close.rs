@@ -18,18 +18,21 @@ pub enum CloseReason {
     SlowReader,
     /// The connection's keyspace has used up its share of the connections.
     KeyspaceShare,
+    /// No call on the connection had been authorized, and another client needed its place.
+    NoLogin,
     /// Any other violation of HTTP or of the h2 crate's limits.
     ProtocolError,
 }
 
 impl CloseReason {
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 8] = [
         Self::HeaderTimeout,
         Self::HeadersTooLarge,
         Self::KeepaliveTimeout,
         Self::TooManyPings,
         Self::SlowReader,
         Self::KeyspaceShare,
+        Self::NoLogin,
         Self::ProtocolError,
     ];
 
@@ -41,6 +44,7 @@ impl CloseReason {
             Self::TooManyPings => "too_many_pings",
             Self::SlowReader => "slow_reader",
             Self::KeyspaceShare => "keyspace_share",
+            Self::NoLogin => "no_login",
             Self::ProtocolError => "protocol_error",
         }
     }
@@ -52,7 +56,7 @@ impl CloseReason {
             Self::KeepaliveTimeout => Some("grpc-keepalive-timeout"),
             Self::TooManyPings => Some("grpc-keepalive-min-time"),
             Self::SlowReader => Some("max-response-buffer-bytes"),
-            Self::KeyspaceShare => Some("max-connections"),
+            Self::KeyspaceShare | Self::NoLogin => Some("max-connections"),
             Self::ProtocolError => None,
         }
     }

@@ -1,10 +1,12 @@
 //! Authenticates the client and applies the method's [`Rule`](crate::grpc::Rule) before the request is read.
 
 use super::Handler;
+use crate::grpc::anonymous::trust;
 use crate::grpc::call::Call;
 use crate::grpc::routing::{Stay, hand_back};
 use crate::grpc::tracker::CallTracker;
 use crate::grpc::txn_scan::check_txn_ops;
+use crate::request::limits::{Load, take_call};
 use crate::request::method::{Kind, Method};
 use crate::request::status::unknown;
 use crate::telemetry::audit::AuditGuard;
@@ -48,7 +50,9 @@ async fn authorize(call: &mut Call) -> Result<(), Status> {
     let waiting = audit.map(|audit| audit.guard(requester, *method, None));
     let authorized = ctx.authorize(*method).await;
     AuditGuard::dismiss(waiting);
-    authorized
+    authorized?;
+    trust(&ctx.budget, &ctx.payer);
+    ctx.seat.take().map_or(Ok(()), |seat| seat.leave(|| take_call(&ctx.budget, method.class(), Load::Heavy)))
 }
 
 /// Counts and audits a call that failed authorization, and returns the client's error.

@@ -8,22 +8,18 @@ use crate::grpc::relay::framed;
 use crate::grpc::routing::{Stay, hand_back};
 use crate::grpc::tracker::CallTracker;
 use crate::grpc::txn_scan::check_txn_ops;
-use crate::request::limits::Limit;
+use crate::request::limits::{Payer, take_login};
 use crate::request::method::Method;
 use bytes::Bytes;
-use quorate_node::budget::{Budget, Charge, Use};
+use quorate_node::budget::{Charge, Use};
 use quorate_node::stages;
 use std::sync::Arc;
 use tonic::{Code, Status};
 use tower::{ServiceExt, service_fn};
 
 /// An anonymous client's login waits in a queue of its own. Its other unary calls do not wait.
-fn charge_complete_request(budget: &Budget, method: Method) -> Result<Charge, Status> {
-    if method == Method::Authenticate {
-        budget.try_charge(Use::Logins, 1).map_err(|_| Limit::LoginQueue.rejection())
-    } else {
-        Ok(budget.empty(Use::Logins))
-    }
+fn charge_complete_request(Payer { budget, account }: &Payer, method: Method) -> Result<Charge, Status> {
+    if method == Method::Authenticate { take_login(budget, account.as_ref()) } else { Ok(budget.empty(Use::Logins)) }
 }
 
 pub fn receive(inner: impl Handler<UnaryCall, Bytes>) -> impl Handler<Box<Call>, Bytes> {
@@ -43,7 +39,7 @@ pub fn receive(inner: impl Handler<UnaryCall, Bytes>) -> impl Handler<Box<Call>,
             let message = message.and_then(|message| {
                 tracker.received(&message);
                 if let Some(seat) = &call.ctx.seat {
-                    seat.leave(|| charge_complete_request(&call.ctx.budget, method))?;
+                    seat.leave(|| charge_complete_request(&call.ctx.payer, method))?;
                 }
                 check_txn_ops(method, &message, shared.txn_ops_max).map(|()| message)
             });
@@ -55,8 +51,7 @@ pub fn receive(inner: impl Handler<UnaryCall, Bytes>) -> impl Handler<Box<Call>,
                 biased;
                 result = inner.oneshot(UnaryCall { ctx: Arc::clone(&ctx), method, audited, message }) => result,
                 withdrawn = Stay::withdrawn(stay, request.as_deref()) => withdrawn.and_then(|()| {
-                    let frames = futures::stream::iter(request.as_deref().map(framed));
-                    Err(hand_back(Source::local(frames)))
+                    Err(hand_back(Source::again(framed(request.as_deref().unwrap_or_default())?)))
                 }),
             };
             let result = result.map_err(|failure| blame_lost_leader(&shared, ctx.system.keyspace_name(), failure));

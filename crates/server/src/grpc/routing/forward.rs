@@ -3,14 +3,15 @@
 
 use super::origin::{Hop, Origin};
 use super::{NOT_SERVED_HEADER, tunnels};
-use crate::grpc::admission::{Admission, class_of};
+use crate::grpc::admission::{Admission, class_of, take_slot};
+use crate::grpc::anonymous::{Seat, Standing, trust};
 use crate::grpc::relay::{framed, relayed_headers, response_data};
 use crate::grpc::{
     Encoding, KeyspaceBudget, MessageReader, OVERHEAD_BYTES, PREFIX_BYTES, SharedState, Source, error_response,
     ok_response,
 };
 use crate::request::connection::Remote;
-use crate::request::limits::{Limit, Payer};
+use crate::request::limits::{Limit, Payer, take_login};
 use crate::request::method::{Kind, Method};
 use crate::request::status::{response_dropped, status};
 use crate::transport::{Body, ReadAhead, StreamItem};
@@ -22,9 +23,11 @@ use http::{HeaderMap, Request, Response, request};
 use http_body::Frame;
 use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::body::Incoming;
+use prost::Message;
 use quorate_core::MemberId;
 use quorate_node::Error;
 use quorate_node::budget::{Charge, Use};
+use quorate_proto::etcdserverpb::WatchResponse;
 use std::sync::{Arc, OnceLock};
 use tokio::time::Instant;
 use tonic::Status;
@@ -78,6 +81,11 @@ fn data(response: Response<Incoming>) -> Messages {
     response_data(response.map(|body| body.map_err(|error| lost(&error.to_string()))), lost).boxed()
 }
 
+/// Whether a watch response, with its prefix, shows that a watcher was authorized.
+fn confirms_watcher(message: &Bytes) -> bool {
+    WatchResponse::decode(message.slice(PREFIX_BYTES..)).is_ok_and(|response| response.created && !response.canceled)
+}
+
 /// Returns a unary response, or its size if there is no memory for it and the call `may_repeat`.
 async fn receive_if_it_fits(
     payer: &Payer,
@@ -109,29 +117,41 @@ async fn receive_if_it_fits(
 }
 
 impl Forward {
-    /// Reads the request unless it is a stream, and waits until there is memory for the response.
+    /// Reads the request unless it is a stream, and waits until there is memory for the response. Only a replica can
+    /// judge the caller, so a doubted call gives up its `slot` until its request is complete.
     pub async fn read(
         shared: &Arc<SharedState>,
         method: Method,
         origin: &Origin,
         request: Request<Source>,
+        slot: &mut Option<Charge>,
     ) -> Result<Self, Status> {
         let (head, body) = request.into_parts();
         let budget = shared.budgets.of(&origin.keyspace);
         let bytes_max = shared.request_bytes_max + OVERHEAD_BYTES;
         let payer = Payer::of(&budget, &head.extensions);
-        let mut requests =
-            MessageReader::new(body, Encoding::of(&head.headers), payer.received(Use::Requests), bytes_max);
+        let standing = Standing::of(&budget, payer.account.as_ref());
+        let needs_seat = standing == Standing::Doubted && body.peek().is_none();
+        let mut requests = MessageReader::new(body, Encoding::of(&head.headers), standing.received(&payer), bytes_max);
         let mut message = None;
         if method.kind() != Kind::Bidi {
-            let only = requests.only().await;
+            let only = if needs_seat {
+                *slot = None;
+                Seat::take(&budget, Remote::of(head.extensions.get())).unless_evicted(requests.only()).await.flatten()
+            } else {
+                requests.only().await
+            };
             requests.take_body().drain_in_background(head.extensions.get());
             message = Some(framed(&only?)?);
+            if method == Method::Authenticate {
+                *slot = Some(take_login(&budget, payer.account.as_ref())?);
+            } else if needs_seat {
+                *slot = Some(take_slot(&budget, method, &head.extensions)?);
+            }
         }
         let call = Self { shared: Arc::clone(shared), budget, payer, method, head, message, requests };
         if method.class().policy().may_return_much {
-            let waited = call.admission().wait_for_response_room().await;
-            waited.inspect_err(|failure| shared.metrics.count_if_limited(failure))?;
+            call.admission().wait_for_response_room().await?;
         }
         Ok(call)
     }
@@ -184,7 +204,7 @@ impl Forward {
 
     /// The call as if it had just arrived.
     pub fn into_local(mut self) -> Request<Source> {
-        let source = self.message.map_or_else(|| self.requests.take_body(), |it| Source::local(stream::iter([Ok(it)])));
+        let source = self.message.map_or_else(|| self.requests.take_body(), Source::again);
         Request::from_parts(self.head, source)
     }
 
@@ -218,6 +238,9 @@ impl Forward {
         if let Some(failure) = Status::from_header_map(accepted.response.headers()) {
             return error_response(&failure);
         }
+        if self.method.rule().needs_authentication() {
+            trust(&self.budget, &self.payer);
+        }
         if self.method.kind() == Kind::Unary {
             return match self.receive_unary(accepted).await {
                 Ok(message) => ok_response(Body::Unary(message)),
@@ -225,7 +248,7 @@ impl Forward {
             };
         }
         let Accepted { member, response, connect, .. } = accepted;
-        let Self { shared, payer, method, message, requests, .. } = self;
+        let Self { shared, budget, payer, method, message, requests, .. } = self;
         // An invalid request resets the stream. The client gets the cause instead of the reset.
         let invalid = Arc::new(OnceLock::new());
         if message.is_none() {
@@ -237,6 +260,12 @@ impl Forward {
         let received = Payer::internal(&payer.budget).received(Use::Requests);
         let responses =
             messages(MessageReader::new(Source::local(data(response)), Encoding::Gzip, received, usize::MAX));
+        let mut newcomer = (method == Method::Watch).then(|| payer.clone());
+        let responses = responses.inspect_ok(move |message| {
+            if let Some(payer) = newcomer.take_if(|_| confirms_watcher(message)) {
+                trust(&budget, &payer);
+            }
+        });
         let items = stream::unfold(Some(responses), move |open| {
             let shared = Arc::clone(&shared);
             let payer = payer.clone();

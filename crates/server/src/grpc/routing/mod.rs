@@ -28,6 +28,7 @@ pub(super) use origin::Origin;
 use plan::refusal_status;
 use quorate_core::MemberId;
 use quorate_endpoint::Backoff;
+use quorate_node::budget::Charge;
 use quorate_node::serving::{Demand, Others, Refusal, ReplicaState, Route, who_serves};
 use quorate_node::{DEFAULT_KEYSPACE, Error, KeyspaceError, Node};
 use std::sync::Arc;
@@ -83,14 +84,20 @@ pub(super) fn origin(shared: &SharedState, request: &mut Request<Source>) -> Res
 }
 
 /// Finds the replica that serves the call, and forwards the call if that is on another member.
-pub(super) async fn route(shared: &Arc<SharedState>, plan: Plan, origin: &Origin, request: BoxedRequest) -> Routed {
+pub(super) async fn route(
+    shared: &Arc<SharedState>,
+    plan: Plan,
+    origin: &Origin,
+    request: BoxedRequest,
+    slot: &mut Option<Charge>,
+) -> Routed {
     match locate(shared, plan.method, &origin.keyspace, origin.hop.is_some()).await {
         Ok(Location::Here(system)) if system.local().route(plan.demand, plan.others) == Route::Here => {
             Routed::here(system, origin, request, None)
         }
         Ok(Location::Elsewhere(_)) if origin.hop.is_some() => decline(origin, *request),
         // Boxed so that it does not enlarge the future of the calls that are executed here.
-        Ok(_) => Box::pin(search_audited(shared, plan, origin, *request))
+        Ok(_) => Box::pin(search_audited(shared, plan, origin, *request, slot))
             .await
             .unwrap_or_else(|failure| Routed::Responded(error_response(&failure))),
         Err(failure) => Routed::Responded(reject(*request, &failure)),
@@ -157,12 +164,13 @@ async fn search_audited(
     plan: Plan,
     origin: &Origin,
     request: Request<Source>,
+    slot: &mut Option<Charge>,
 ) -> Result<Routed, Status> {
-    let Some(audit) = shared.audit_log(plan.method) else { return search(shared, plan, origin, request).await };
+    let Some(audit) = shared.audit_log(plan.method) else { return search(shared, plan, origin, request, slot).await };
     let keyspace = (origin.keyspace != DEFAULT_KEYSPACE).then(|| origin.keyspace.clone());
     let requester = Requester { connection: request.extensions().get().cloned(), user: None, keyspace };
     let waiting = audit.guard(&requester, plan.method, None);
-    let routed = search(shared, plan, origin, request).await;
+    let routed = search(shared, plan, origin, request, slot).await;
     let failure = routed.as_ref().err().filter(|failure| failure.code() != Code::ResourceExhausted).cloned();
     match failure {
         Some(failure) => waiting.end(None, (failure.code(), failure.message())).await,
@@ -177,8 +185,10 @@ async fn search(
     plan: Plan,
     origin: &Origin,
     request: Request<Source>,
+    slot: &mut Option<Charge>,
 ) -> Result<Routed, Status> {
-    let mut call = Forward::read(shared, plan.method, origin, request).await?;
+    let call = Forward::read(shared, plan.method, origin, request, slot).await;
+    let mut call = call.inspect_err(|failure| shared.metrics.count_if_limited(failure))?;
     let demand = plan.demand_of(call.message());
     let deadline = plan.deadline(shared.system.config()).min(Instant::now() + REPLICA_TIMEOUT);
     let mut backoff = Backoff::URGENT;

@@ -1,6 +1,7 @@
 //! The Watch service. Each client stream maps to one watch stream of the node. Events are not buffered here: the node's
 //! queue is limited, and the next message is pulled only after the client has taken the previous one.
 
+use crate::grpc::anonymous::trust;
 use crate::grpc::leader_id::with_leader;
 use crate::grpc::request_keys::RequestKeys;
 use crate::grpc::session::Session;
@@ -192,6 +193,7 @@ impl WatchResponses {
             ready(keyspace.check_read(&range).map_err(Error::Rejected))
         })
         .await?;
+        trust(&ctx.budget, &ctx.payer);
         if let Some(seat) = &ctx.seat {
             seat.leave(|| take_call(&ctx.budget, Class::Watch, Load::Heavy))?;
         }

@@ -24,7 +24,7 @@ pub use json_method::JsonMethod;
 
 use crate::auth::Credentials;
 use crate::auth::GATEWAY_HEADER;
-use crate::grpc::{self, KeyspaceBudget, SharedState, Source};
+use crate::grpc::{self, KeyspaceBudget, SharedState, Source, Standing};
 use crate::http as plain_http;
 use crate::request::connection::{Connection, Remote};
 use crate::request::headers::TIMEOUT_HEADER;
@@ -38,7 +38,7 @@ use http_body_util::BodyExt;
 use input::Input;
 use prost_reflect::MessageDescriptor;
 use quorate_node::DEFAULT_KEYSPACE;
-use quorate_node::budget::{Charge, Use};
+use quorate_node::budget::Charge;
 use routes::Route;
 use std::sync::Arc;
 use std::time::Instant;
@@ -131,8 +131,7 @@ struct Call {
     shared: Arc<SharedState>,
     keyspace: String,
     budget: Arc<KeyspaceBudget>,
-    /// See [`grpc::is_anonymous`].
-    is_anonymous: bool,
+    standing: Standing,
     route: Route,
     metadata: HeaderMap,
     extensions: Extensions,
@@ -152,15 +151,18 @@ impl Call {
         let keyspace = grpc::selected_keyspace(&metadata, extensions.get());
         let keyspace = keyspace.unwrap_or_else(|| DEFAULT_KEYSPACE.to_owned());
         let budget = shared.budgets.of(&keyspace);
-        let is_anonymous = shared
-            .system
-            .in_keyspace(&keyspace)
-            .is_ok_and(|node| grpc::is_anonymous(&shared.tokens, &node, &Credentials::of(&metadata, None)));
+        let standing = match shared.system.in_keyspace(&keyspace) {
+            Ok(node) if grpc::is_anonymous(&shared.tokens, &node, &Credentials::of(&metadata, None)) => {
+                Standing::Doubted
+            }
+            Ok(_) => Standing::Trusted,
+            Err(_) => Standing::of(&budget, extensions.get()),
+        };
         Ok(Self {
             shared: Arc::clone(shared),
             keyspace,
             budget,
-            is_anonymous,
+            standing,
             route,
             metadata,
             extensions,
@@ -178,12 +180,12 @@ impl Call {
     }
 
     fn received(&self) -> Received {
-        self.payer().received(if self.is_anonymous { Use::AnonymousRequests } else { Use::Requests })
+        self.standing.received(&self.payer())
     }
 
     /// Reads the first value of the request, and is charged meanwhile. After that, the gRPC call is.
     async fn read_first<T>(&self, read: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
-        let value = if self.is_anonymous {
+        let value = if self.standing == Standing::Doubted {
             grpc::Seat::take(&self.budget, Remote::of(self.extensions.get())).unless_evicted(read).await.flatten()
         } else {
             let _slot = self.take_slot()?;

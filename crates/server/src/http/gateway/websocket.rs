@@ -5,7 +5,7 @@
 use super::input::{self, Input};
 use super::routes::Route;
 use super::{Call, reply};
-use crate::grpc::SharedState;
+use crate::grpc::{SharedState, Standing};
 use crate::http::middleware::is_tls;
 use crate::transport::{Body, CHUNK_BYTES, ConnectionPermit};
 use bytes::{BufMut, Bytes, BytesMut};
@@ -68,7 +68,7 @@ pub fn upgrade(shared: &Arc<SharedState>, route: Route, head: &mut request::Part
         Err(failure) => return reply::failure(&failure),
     };
     // The socket counts as a request even before its first message, but an anonymous one must not hold a user's.
-    let permit = match (!call.is_anonymous).then(|| call.take_slot()).transpose() {
+    let permit = match (call.standing != Standing::Doubted).then(|| call.take_slot()).transpose() {
         Ok(slot) => slot,
         Err(failure) => return reply::failure(&failure),
     };

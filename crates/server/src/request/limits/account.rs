@@ -4,6 +4,7 @@
 //! stalled streams end. So the largest holder goes first, without any list of connections.
 
 use quorate_node::budget::{Budget, CALL_BYTES, Charge, Use};
+use std::num::NonZeroUsize;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -36,6 +37,8 @@ pub struct Account {
     /// The bytes of all [tallies](Self::tally).
     tallied_bytes: AtomicUsize,
     streams: AtomicUsize,
+    /// See [`Self::trusted_by`].
+    trusted_by: AtomicUsize,
     /// Counts up while anything waits for the client.
     tick: AtomicU64,
     last_progress: AtomicU64,
@@ -69,6 +72,7 @@ impl Default for Account {
             unread_bytes: AtomicUsize::new(0),
             tallied_bytes: AtomicUsize::new(0),
             streams: AtomicUsize::new(0),
+            trusted_by: AtomicUsize::new(0),
             tick: AtomicU64::new(0),
             last_progress: AtomicU64::new(0),
             blocked_since: AtomicU64::new(NOT_BLOCKED),
@@ -107,6 +111,16 @@ impl Account {
     pub fn open_stream(self: &Arc<Self>, streams_max: usize) -> Option<OpenStream> {
         let has_room = self.streams.fetch_update(Relaxed, Relaxed, |open| (open < streams_max).then_some(open + 1));
         has_room.ok().map(|_| OpenStream(Arc::clone(self)))
+    }
+
+    /// Identifies the keyspace that last authorized a call on this connection.
+    pub fn trusted_by(&self) -> Option<NonZeroUsize> {
+        NonZeroUsize::new(self.trusted_by.load(Relaxed))
+    }
+
+    /// Records that a keyspace has authorized a call.
+    pub fn set_trusted_by(&self, keyspace: NonZeroUsize) {
+        self.trusted_by.store(keyspace.get(), Relaxed);
     }
 
     fn bytes(&self) -> usize {

@@ -2,9 +2,10 @@
 //! probes and remedies.
 
 use super::Limit;
-use super::account::CONNECTION_BYTES;
+use super::account::{Account, CONNECTION_BYTES};
 use crate::request::class::Class;
 use quorate_node::budget::{Budget, Charge, Shortage, Use};
+use std::sync::Arc;
 use tonic::Status;
 
 /// Each allowance is this part of the limit on calls, and at least [`ALLOWANCE_MIN`] calls.
@@ -67,6 +68,17 @@ pub fn take_call(budget: &Budget, class: Class, load: Load) -> Result<Charge, St
     budget.try_charge(allowance, 1).map_err(failure)
 }
 
+/// Counts a login whose request has arrived. A connection with many open calls leaves room for the logins of others.
+///
+/// # Errors
+/// The queue of logins is full.
+pub fn take_login(budget: &Budget, account: Option<&Arc<Account>>) -> Result<Charge, Status> {
+    let spare = if account.is_some_and(|account| account.is_heavy()) { budget.cap(Use::Logins) / 16 } else { 0 };
+    let login = budget.try_charge(Use::Logins, 1 + spare).map_err(|_| Limit::LoginQueue.rejection())?;
+    login.resize(1);
+    Ok(login)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -94,6 +106,16 @@ mod tests {
             held.extend(taken);
         }
         assert_eq!(open_calls(&budget), held.len());
+    }
+
+    #[test]
+    fn a_flood_of_logins_leaves_room_for_those_of_other_connections() {
+        let budget = with_call_caps(Budget::new(Some(128 << 20)), 65_536, 0);
+        let flooding = Arc::new(Account::default());
+        let _unread = flooding.hold(1 << 20);
+        let held = [flooding, Arc::default()]
+            .map(|account| std::iter::from_fn(|| take_login(&budget, Some(&account)).ok()).collect::<Vec<_>>());
+        assert_eq!(held.each_ref().map(Vec::len), [480, 32]);
     }
 
     #[test]

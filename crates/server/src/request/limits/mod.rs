@@ -5,11 +5,13 @@ mod account;
 mod calls;
 mod payer;
 mod queue;
+mod strangers;
 
 pub use account::{Account, Direction, Hold, OpenStream};
-pub use calls::{Load, connections_max, open_calls, take_call, with_call_caps};
+pub use calls::{Load, connections_max, open_calls, take_call, take_login, with_call_caps};
 pub use payer::{Payer, Received, SMALL_RESPONSE_BYTES_MAX};
 pub use queue::{Place, Queue, Refusal};
+pub use strangers::Strangers;
 
 use quorate_node::budget::Shortage;
 use tonic::Status;

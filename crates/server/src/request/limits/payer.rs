@@ -44,7 +44,8 @@ impl Payer {
 
     /// Starts the charge for a stream of requests.
     pub fn received(&self, purpose: Use) -> Received {
-        Received { charge: self.budget.empty(purpose), tally: self.account.as_ref().map(|account| account.tally(0)) }
+        let tally = self.account.as_ref().map(|account| account.tally(0));
+        Received { charge: self.budget.empty(purpose), tally, is_halved: false }
     }
 
     /// Whether a call that may return much must wait.
@@ -125,9 +126,15 @@ impl AsRef<[u8]> for Unsent {
 pub struct Received {
     charge: Charge,
     tally: Option<Hold>,
+    is_halved: bool,
 }
 
 impl Received {
+    /// Lets the requests grow only within the first half of their keyspace's share, unless it has no others.
+    pub fn within_half(self) -> Self {
+        Self { is_halved: true, ..self }
+    }
+
     /// Charges `bytes` in all. `is_complete` tells whether no more of the message will follow.
     ///
     /// # Errors
@@ -140,8 +147,15 @@ impl Received {
         let is_behind = self.tally.as_ref().is_some_and(|tally| tally.account().is_behind());
         if bytes > SMALL_REQUEST_BYTES_MAX || is_behind {
             let is_beginning = held <= SMALL_REQUEST_BYTES_MAX;
-            let finishing_bytes = || (self.charge.budget().cap(self.charge.purpose()) / 8).min(FINISHING_BYTES_MAX);
-            let spare_bytes = if is_beginning && !is_complete { finishing_bytes() } else { 0 };
+            let (budget, purpose) = (self.charge.budget(), self.charge.purpose());
+            let spare_bytes = if self.is_halved && budget.used(purpose) > held {
+                // A keyspace may have half of the cap.
+                budget.cap(purpose) / 4
+            } else if is_beginning && !is_complete {
+                (budget.cap(purpose) / 8).min(FINISHING_BYTES_MAX)
+            } else {
+                0
+            };
             self.charge
                 .try_add_sparing(bytes - held + spare_bytes, is_beginning && is_behind)
                 .map_err(|shortage| Limit::InflightBytes.or_memory(shortage).rejection())?;
