@@ -20,7 +20,7 @@ pub struct KeyspaceBudget {
     share: Budget,
     /// The calls of clients that have not logged in.
     pub anonymous: Seats,
-    /// The connections that are bound to the keyspace, as long as they may be closed for another.
+    /// The connections that may be closed for another: those bound to the keyspace, or all in the server's budget.
     pub strangers: Strangers,
     /// Writes that are executing, or waiting for that.
     pub writes: Queue,

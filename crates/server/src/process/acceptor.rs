@@ -1,7 +1,7 @@
 //! Accepts client connections, completes the TLS handshake, and serves each connection in its own task.
 //!
 //! At most `connections_max` client connections are open, plus separate allowances for the metrics listeners and for
-//! other members' tunnels; further ones wait in the backlog, or replace one that has [not logged in](Strangers). A
+//! other members' tunnels; further ones wait in the backlog, or replace one that has not logged in. A
 //! connection that sends no request in time is closed. At shutdown, in-flight requests get a limited time to finish.
 
 use crate::auth::KeyspaceCa;
@@ -9,7 +9,7 @@ use crate::config::{Limits, ServerConfig};
 use crate::grpc::{self, KeyspaceBudget, SharedState};
 use crate::http::{Dispatcher, StartupGate};
 use crate::request::connection::{Connection, Remote, Scope};
-use crate::request::limits::{Account, Strangers, connections_max};
+use crate::request::limits::{Account, connections_max};
 use crate::request::readiness::Readiness;
 use crate::telemetry::close::CloseReason;
 use crate::transport::listener::{ListenSocket, Listener, PROBE_CONNECTIONS_MAX, Serves, TlsMode, configure_socket};
@@ -52,7 +52,6 @@ pub struct Acceptor {
     gate: Arc<StartupGate>,
     limits: Limits,
     connections: Arc<Semaphore>,
-    strangers: Arc<Strangers>,
     probes: Arc<Semaphore>,
     tunnels: Arc<Semaphore>,
     /// `--client-cert-auth`: the common name in a client's certificate is its user name.
@@ -85,7 +84,6 @@ impl Acceptor {
             keyspace_domain: keyspace_domain.map(Into::into),
             limits: limits.clone(),
             connections: Arc::new(Semaphore::new(connections_max.min(Semaphore::MAX_PERMITS))),
-            strangers: Arc::default(),
             probes: Arc::new(Semaphore::new(PROBE_CONNECTIONS_MAX)),
             tunnels: Arc::new(Semaphore::new(TUNNELS_MAX)),
             readiness: None,
@@ -152,17 +150,16 @@ impl Acceptor {
         let mut acquired = std::pin::pin!(Arc::clone(permits).acquire_owned());
         loop {
             let is_full = Arc::ptr_eq(permits, &self.connections) && permits.available_permits() == 0;
-            if is_full && self.may_need_login() {
-                self.strangers.evict(LOGIN_GRACE);
+            if is_full
+                && let Some(shared) = self.gate.shared()
+                && (shared.system.auth().enabled() || shared.system.has_named_keyspaces())
+            {
+                shared.budgets.total.strangers.evict(LOGIN_GRACE);
             }
             if let Ok(permit) = tokio::time::timeout(LOGIN_GRACE / 4, &mut acquired).await {
                 return permit.expect("the semaphore is never closed");
             }
         }
-    }
-
-    fn may_need_login(&self) -> bool {
-        self.gate.shared().is_some_and(|shared| shared.system.auth().enabled() || shared.system.has_named_keyspaces())
     }
 
     async fn accept_one(&self, listener: &mut Listener, permit: OwnedSemaphorePermit) -> io::Result<()> {
@@ -216,13 +213,14 @@ impl Acceptor {
             TlsMode::Required(tls) => acceptor.serve_tls(stream, tls, peer, serves, place).boxed(),
             TlsMode::Optional(tls) => acceptor.detect_tls(stream, tls, peer, serves, place).boxed(),
         };
-        let (strangers, gate) = (Arc::clone(&self.strangers), Arc::clone(&self.gate));
+        let shared = self.gate.shared().filter(|_| is_client).cloned();
         self.tasks.spawn(async move {
+            let Some(shared) = shared else { return served.await };
             tokio::select! {
                 biased;
                 () = served => {}
-                () = poll_on_wake(strangers.evicted(&account)), if is_client => {
-                    gate.metrics.closes.record(remote, CloseReason::NoLogin, "the member has too many connections");
+                () = poll_on_wake(shared.budgets.total.strangers.evicted(&account)) => {
+                    shared.metrics.closes.record(remote, CloseReason::NoLogin, "the member has too many connections");
                 }
             }
         });

@@ -49,8 +49,7 @@ pub(super) struct Ledger {
 
 impl Ledger {
     pub fn new(memory_bytes: usize) -> Self {
-        let mut caps = [usize::MAX; Use::COUNT];
-        caps[Use::Repairs as usize] = memory_bytes / 8;
+        let caps = [usize::MAX; Use::COUNT];
         let none = [0; Use::COUNT];
         Self { memory_bytes, caps, used: none, overdraft: none, client_bytes: 0, work_bytes: 0, is_short: false }
     }

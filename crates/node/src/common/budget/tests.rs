@@ -64,7 +64,6 @@ fn clients_and_work_share_the_memory_but_leave_each_other_a_part() {
         for remedy in [Use::Renewals, Use::Remedies, Use::Proposals] {
             assert!(budget.try_charge(remedy, 1).is_ok(), "{remedy:?}");
         }
-        assert!(budget.try_charge(Use::Repairs, 40 * MIB).is_ok());
     }
 }
 

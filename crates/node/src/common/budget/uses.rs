@@ -62,8 +62,6 @@ pub enum Use {
     LargeProposals,
     /// Jobs that a client has asked for.
     Jobs,
-    /// Jobs that keep the member working. They do not wait for memory that clients hold, and one always fits.
-    Repairs,
     /// Temporary copies of a keyspace, for a restore or a read of the backup. They get what [`Self::State`] leaves.
     Copies,
     /// Replicated state. It cannot be refused, and leaves less for the rest.
@@ -118,7 +116,7 @@ impl Use {
 
     /// Whether a charge may exceed the cap if there is no other of its use.
     pub(super) const fn may_be_oversized(self) -> bool {
-        matches!(self, Self::Responses | Self::SmallResponses | Self::Repairs)
+        matches!(self, Self::Responses | Self::SmallResponses)
     }
 
     pub(super) const fn rule(self) -> Rule {
@@ -141,7 +139,6 @@ impl Use {
             Self::Proposals => (1, Pool::Work, Refused::Never, Sharing::Separate),
             Self::LargeProposals => (0, Pool::None, Refused::Never, Sharing::Separate),
             Self::Jobs => (1, Pool::Work, Refused::Always, Sharing::Common),
-            Self::Repairs => (1, Pool::Work, Refused::Never, Sharing::Common),
             Self::Replicas | Self::Copies | Self::State => (0, Pool::None, Refused::Never, Sharing::Common),
         };
         Rule { unit_bytes, pool, refused, sharing }

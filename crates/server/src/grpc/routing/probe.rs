@@ -95,7 +95,7 @@ async fn call(shared: &Arc<SharedState>, keyspace: &str, method: Method) -> Resu
     request.headers_mut().insert(KEYSPACE_HEADER, name);
     let origin = Origin::take(&mut request)?;
     let plan = Plan::new(method, request.headers(), None);
-    match Box::pin(route(shared, plan, &origin, Box::new(request))).await {
+    match Box::pin(route(shared, plan, &origin, Box::new(request), &mut None)).await {
         Routed::Here { keyspace, .. } => Ok(Some(keyspace.map_or_else(|| shared.system.clone(), |named| named.system))),
         Routed::Responded(response) => Status::from_header_map(response.headers()).map_or(Ok(None), Err),
     }

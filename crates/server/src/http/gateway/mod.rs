@@ -13,6 +13,7 @@ mod error;
 mod input;
 mod json_method;
 mod lines;
+mod metered;
 mod reply;
 mod routes;
 mod scalar;

@@ -3,6 +3,7 @@
 //! Each client message is appended to the request body, and each response line is sent as one message.
 
 use super::input::{self, Input};
+use super::metered::Metered;
 use super::routes::Route;
 use super::{Call, reply};
 use crate::grpc::{SharedState, Standing};
@@ -102,7 +103,7 @@ struct Socket {
     _connection_permit: Option<Arc<ConnectionPermit>>,
 }
 
-type Connection = WebSocketStream<TokioIo<Upgraded>>;
+type Connection = WebSocketStream<Metered<TokioIo<Upgraded>>>;
 
 impl Socket {
     async fn run(self, upgrade: OnUpgrade) {
@@ -113,12 +114,14 @@ impl Socket {
             let bytes_max = Some(input::bytes_max(&shared));
             let config = WebSocketConfig::default().read_buffer_size(READ_BUFFER_BYTES);
             let config = config.max_message_size(bytes_max).max_frame_size(bytes_max);
-            let connection = WebSocketStream::from_raw_socket(TokioIo::new(upgraded), Role::Server, Some(config)).await;
+            let socket = Metered::new(TokioIo::new(upgraded), call.received());
+            let connection = WebSocketStream::from_raw_socket(socket, Role::Server, Some(config)).await;
             relay(&shared, call, connection).await;
         };
         tokio::select! {
             () = serve => {}
             () = account.monitor(false) => {}
+            () = shared.budgets.total.strangers.evicted(&account) => {}
             () = shared.stopping.cancelled() => {}
         }
     }
@@ -133,9 +136,12 @@ async fn relay(shared: &SharedState, call: Call, mut connection: Connection) {
     loop {
         tokio::select! {
             message = connection.next(), if pending.is_none() => match message {
-                Some(Ok(Message::Text(text))) => pending = Some(line(text.as_bytes())),
-                Some(Ok(Message::Binary(data))) => pending = Some(line(&data)),
-                Some(Ok(Message::Ping(_) | Message::Pong(_) | Message::Frame(_))) => {}
+                Some(Ok(message @ (Message::Text(_) | Message::Binary(_)))) => {
+                    connection.get_mut().end_message();
+                    pending = Some(line(&message.into_data()));
+                }
+                Some(Ok(Message::Ping(data) | Message::Pong(data))) => connection.get_mut().end_control_frame(data.len()),
+                Some(Ok(Message::Frame(_))) => {}
                 Some(Ok(Message::Close(_))) => {
                     // Drop it before flushing: the client may have stopped reading, and a watch that is replaying
                     // history blocks others.
