@@ -75,6 +75,7 @@ pub const CLIENTS: &[Greedy] = &[
     holds("garbage", &[Connect(500, garbage), Connect(100, malformed_request)]),
     holds("reset-streams", &[Connect(10, reset_streams)]),
     holds("frozen-sockets", &[Connect(64, many_reads)]),
+    holds("unread-requests", &[Connect(500, requests_behind_unread_responses)]),
     holds("half-sent-logins", &[Hold(16_000, AllButTheEnd, || login("x".repeat(16_000)))]),
     holds("half-sent-values", &[Hold(300, AllButTheEnd, put_large)]),
     holds("logins", &[Hold(20_000, Whole, || login(PASSWORD.into()))]),
@@ -180,6 +181,20 @@ fn many_reads(entrance: &Entrance) -> Option<Opening> {
         }
         Protocol::Metrics => b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n".repeat(READS),
     }))
+}
+
+/// Fills the connection's window with requests that the member cannot take, because their responses are not read.
+fn requests_behind_unread_responses(entrance: &Entrance) -> Option<Opening> {
+    let call = watch(vec![key("quiet")]);
+    let message = call.grpc_message();
+    let requests = message.repeat(15_000 / message.len());
+    let stream = |stream| {
+        [wire::call(stream, call.grpc_path, entrance.token.as_deref()), wire::data(stream, &requests).repeat(4)]
+            .concat()
+    };
+    let streams: Vec<u8> = (1..).step_by(2).take(16).flat_map(stream).collect();
+    let opening = [wire::PREFACE, &wire::closed_windows(), &streams].concat();
+    (entrance.protocol == Protocol::Grpc).then_some(Opening::AfterTls(opening))
 }
 
 fn whole_call(entrance: &Entrance, stream: u32, call: &Call) -> Vec<u8> {

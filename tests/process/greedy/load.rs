@@ -26,6 +26,9 @@ const SOCKETS_MAX: u64 = 17_000;
 const DESCRIPTORS_RESERVED: u64 = 1_000;
 /// The gRPC calls of one habit are spread over this many connections, so that no limit on one of them stops it.
 const GRPC_CONNECTIONS: usize = 16;
+/// The connections of each habit when several clients run, for each [`COUNTS_MIB`]. With more, the first habits would take
+/// all of a keyspace's connections, and the others would test nothing.
+const SHARED_CONNECTIONS: usize = 4;
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(200);
 
 /// What happened to one connection or call.
@@ -82,6 +85,10 @@ impl Tally {
         self.sum(|outcome| matches!(outcome, Outcome::Sent | Outcome::Accepted))
     }
 
+    pub fn has_outcome_of(&self, client: &str) -> bool {
+        self.counts().keys().any(|(name, _)| *name == client)
+    }
+
     pub fn has_invalid_calls(&self) -> bool {
         self.sum(|outcome| matches!(outcome, Outcome::Invalid(_))) > 0
     }
@@ -101,8 +108,10 @@ impl fmt::Display for Tally {
 pub fn start(clients: &[&Greedy], entrance: &Entrance, memory_mib: u32, tally: &Tally) -> JoinSet<()> {
     let habits: Vec<_> =
         clients.iter().flat_map(|client| client.habits.iter().map(|&habit| (client.name, habit))).collect();
-    let sockets_max = allowed_sockets() / habits.len();
     let scale = (memory_mib / COUNTS_MIB) as usize;
+    let sockets_max = allowed_sockets() / habits.len();
+    let sockets_max = if clients.len() > 1 { sockets_max.min(SHARED_CONNECTIONS * scale) } else { sockets_max };
+    let grpc_connections = GRPC_CONNECTIONS.min(sockets_max);
     let mut tasks = JoinSet::new();
     for (name, habit) in habits {
         let runner = Runner { name, entrance: entrance.clone(), tally: tally.clone() };
@@ -113,8 +122,8 @@ pub fn start(clients: &[&Greedy], entrance: &Entrance, memory_mib: u32, tally: &
                 tasks.spawn(runner.connect((count * scale).min(sockets_max), opening, false));
             }
             (Habit::Hold(count, sending, call), Protocol::Grpc) => {
-                for _ in 0..GRPC_CONNECTIONS {
-                    tasks.spawn(runner.clone().hold_grpc((count * scale).div_ceil(GRPC_CONNECTIONS), sending, call));
+                for _ in 0..grpc_connections {
+                    tasks.spawn(runner.clone().hold_grpc((count * scale).div_ceil(grpc_connections), sending, call));
                 }
             }
             (Habit::Hold(count, sending, call), Protocol::Json | Protocol::Metrics) => {
@@ -122,7 +131,7 @@ pub fn start(clients: &[&Greedy], entrance: &Entrance, memory_mib: u32, tally: &
                 tasks.spawn(runner.connect((count * scale).min(sockets_max), opening, true));
             }
             (Habit::Repeat(count, call), Protocol::Grpc) => {
-                let connections = count.min(GRPC_CONNECTIONS);
+                let connections = count.min(grpc_connections);
                 for _ in 0..connections {
                     tasks.spawn(runner.clone().repeat_grpc(count / connections, call));
                 }

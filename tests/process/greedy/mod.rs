@@ -80,6 +80,8 @@ impl Trial {
         }
 
         let mut load = load::start(clients, &site.entrance, self.memory_mib, &progress.tally);
+        let have_begun = async || clients.iter().all(|client| progress.tally.has_outcome_of(client.name));
+        try_eventually("every greedy client to begin", have_begun).await?;
         let end = Instant::now() + self.duration;
         if leaves == Leaves::Nothing || self.caller == Caller::Anonymous {
             progress.wait_for_quiet(end).await;

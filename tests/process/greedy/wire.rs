@@ -9,6 +9,7 @@ const RST_STREAM: u8 = 3;
 const SETTINGS: u8 = 4;
 const WINDOW_UPDATE: u8 = 8;
 const CONTINUATION: u8 = 9;
+const INITIAL_WINDOW_SIZE: [u8; 2] = [0, 4];
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 /// The largest payload of an HTTP/2 frame and of a TLS record.
@@ -38,6 +39,11 @@ pub fn body(stream: u32, body: &[u8]) -> Vec<u8> {
     frame(DATA, END_STREAM, stream, body)
 }
 
+/// A DATA frame that leaves the stream open.
+pub fn data(stream: u32, data: &[u8]) -> Vec<u8> {
+    frame(DATA, 0, stream, data)
+}
+
 /// A RST_STREAM frame with the code CANCEL.
 pub fn reset(stream: u32) -> Vec<u8> {
     frame(RST_STREAM, 0, stream, &8_u32.to_be_bytes())
@@ -45,9 +51,13 @@ pub fn reset(stream: u32) -> Vec<u8> {
 
 /// Frames that let the server send 1 GiB, so that only the socket holds it back.
 pub fn wide_windows() -> Vec<u8> {
-    const INITIAL_WINDOW_SIZE: [u8; 2] = [0, 4];
     let size = (1_u32 << 30).to_be_bytes();
     [frame(SETTINGS, 0, 0, &[&INITIAL_WINDOW_SIZE[..], &size].concat()), frame(WINDOW_UPDATE, 0, 0, &size)].concat()
+}
+
+/// A frame that lets the server send nothing but headers.
+pub fn closed_windows() -> Vec<u8> {
+    frame(SETTINGS, 0, 0, &[&INITIAL_WINDOW_SIZE[..], &[0; 4]].concat())
 }
 
 /// 48 KiB of a header whose value is announced as 60,000 bytes.
