@@ -193,7 +193,7 @@ fn requests_behind_unread_responses(entrance: &Entrance) -> Option<Opening> {
             .concat()
     };
     let streams: Vec<u8> = (1..).step_by(2).take(16).flat_map(stream).collect();
-    let opening = [wire::PREFACE, &wire::closed_windows(), &streams].concat();
+    let opening = [wire::PREFACE, &wire::closed_windows(), &wire::filler(), &streams].concat();
     (entrance.protocol == Protocol::Grpc).then_some(Opening::AfterTls(opening))
 }
 

@@ -8,6 +8,7 @@ use quorate_testkit::free_address;
 use quorate_testkit::wait::{WAIT_TIMEOUT, try_eventually};
 use quorate_tests::chaos::production;
 use quorate_tests::cluster::{Cluster, ClusterSpec};
+use quorate_tests::engines::Engines;
 use quorate_tests::pki;
 use quorate_tests::quorate::Quorate;
 
@@ -26,6 +27,8 @@ pub const PASSWORD: &str = "password";
 pub const ROLE: &str = "role";
 
 const TENANT: &str = "tenant";
+/// The memory that the manual asks for with sled.
+const SLED_MIB_MIN: u32 = 512;
 
 /// Where the greedy clients connect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,7 +42,7 @@ pub enum Port {
     Metrics,
     /// A keyspace's port on a member without a replica.
     Forwarder,
-    /// The leader of three members, which have both engines.
+    /// The leader of three members, which have both engines if their memory allows it.
     Leader,
 }
 
@@ -107,6 +110,7 @@ impl Site {
             Port::Leader => ClusterSpec::new(3),
         };
         spec.memory_mib = Some(memory_mib);
+        spec.engines = if port == Port::Leader && memory_mib >= SLED_MIB_MIN { Engines::Mixed } else { Engines::Redb };
         spec.keyspace_listeners.extend(keyspace.map(str::to_owned));
         let has_tls = matches!(port, Port::Tls | Port::Keyspace);
         let cluster = if has_tls { production::start(spec).await? } else { Cluster::start(spec).await };

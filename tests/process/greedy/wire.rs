@@ -60,6 +60,12 @@ pub fn closed_windows() -> Vec<u8> {
     frame(SETTINGS, 0, 0, &[&INITIAL_WINDOW_SIZE[..], &[0; 4]].concat())
 }
 
+/// Frames that mean nothing. The server opens its connection window while it reads them.
+pub fn filler() -> Vec<u8> {
+    const UNKNOWN: u8 = 0xee;
+    frame(UNKNOWN, 0, 0, &[]).repeat(4000)
+}
+
 /// 48 KiB of a header whose value is announced as 60,000 bytes.
 pub fn unfinished_headers() -> Vec<u8> {
     // The name `x`, and that length as an HPACK integer.

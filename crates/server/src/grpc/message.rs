@@ -129,6 +129,7 @@ impl Source {
                             return Some(Ok(data));
                         }
                     }
+                    Err(error) if error.is_discarded() => return Some(Err(Limit::Memory.rejection())),
                     Err(error) => return Some(Err(Status::new(Code::Cancelled, error.to_string()))),
                 }
             },

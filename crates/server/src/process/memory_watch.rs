@@ -1,7 +1,7 @@
 //! Compares the process's real memory use with its limit, because the budget cannot count everything.
 //!
-//! As the use nears the limit, the allocator returns what is free, then the record cache shrinks, and at last the budget
-//! takes no more large work. Page cache does not count, because the kernel reclaims it.
+//! As the use nears the limit, the allocator returns what is free, then the record cache shrinks, then the budget takes
+//! less work, and at last no more large work. Page cache does not count, because the kernel reclaims it.
 
 use parking_lot::Mutex;
 use quorate_node::Node;
@@ -9,14 +9,23 @@ use std::io;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-/// Percentages of the member's memory, above which each step is taken.
-const PURGE_PERCENT: u64 = 70;
-const SHRINK_PERCENT: u64 = 75;
-const SHORT_PERCENT: u64 = 88;
-/// A shortage lasts until the use is below this.
-const RELIEF_PERCENT: u64 = 80;
+/// The use above which a step is taken.
+#[derive(Clone, Copy)]
+struct Threshold {
+    percent: u64,
+    /// A small member acts sooner, once only this much is free. A password check or a large response takes as much
+    /// there as anywhere.
+    free_bytes_min: u64,
+}
 
-/// The next sample comes before this rate of growth could reach [`SHRINK_PERCENT`].
+const PURGE: Threshold = Threshold { percent: 70, free_bytes_min: 64 << 20 };
+const SHRINK: Threshold = Threshold { percent: 75, free_bytes_min: 56 << 20 };
+const TIGHT: Threshold = Threshold { percent: 80, free_bytes_min: 48 << 20 };
+const SHORT: Threshold = Threshold { percent: 88, free_bytes_min: 0 };
+/// A shortage lasts until the use is below this.
+const RELIEF: Threshold = Threshold { percent: 80, free_bytes_min: 0 };
+
+/// The next sample comes before this rate of growth could reach [`SHRINK`].
 const GROWTH_BYTES_PER_MILLISECOND: u64 = 1 << 20;
 const INTERVAL_MIN: Duration = Duration::from_millis(20);
 /// Also how often the allocator purges without pressure. It would otherwise do that only during later allocations,
@@ -74,7 +83,7 @@ impl Sampler {
         let mut last_purge = Instant::now();
         while let Some(node) = self.node.upgrade() {
             let mut usage = self.sample();
-            if usage.exceeds(PURGE_PERCENT) {
+            if usage.exceeds(PURGE) {
                 (self.purge)(Purge::All);
                 usage = self.sample();
             } else if last_purge.elapsed() >= INTERVAL_MAX {
@@ -97,6 +106,7 @@ impl Sampler {
 fn respond(node: &Node, usage: Usage) {
     node.limit_record_cache(usage.cache_bytes_max(node.record_cache_bytes()));
     let budget = node.budget();
+    budget.set_tight(usage.exceeds(TIGHT));
     let was_short = budget.is_short();
     if usage.is_short(was_short) == was_short {
         return;
@@ -117,25 +127,26 @@ struct Usage {
 }
 
 impl Usage {
-    fn part(self, percent: u64) -> u64 {
-        self.memory_bytes / 100 * percent
+    fn part(self, Threshold { percent, free_bytes_min }: Threshold) -> u64 {
+        let leaving_free = self.memory_bytes.saturating_sub(free_bytes_min).max(self.memory_bytes / 2);
+        leaving_free.min(self.memory_bytes / 100 * percent)
     }
 
-    fn exceeds(self, percent: u64) -> bool {
-        self.used_bytes > self.part(percent)
+    fn exceeds(self, threshold: Threshold) -> bool {
+        self.used_bytes > self.part(threshold)
     }
 
-    /// The size at which a cache that has `cache_bytes` now leaves the use at [`SHRINK_PERCENT`].
+    /// The size at which a cache that has `cache_bytes` now leaves the use at [`SHRINK`].
     fn cache_bytes_max(self, cache_bytes: u64) -> u64 {
-        self.part(SHRINK_PERCENT).saturating_add(cache_bytes).saturating_sub(self.used_bytes)
+        self.part(SHRINK).saturating_add(cache_bytes).saturating_sub(self.used_bytes)
     }
 
     fn is_short(self, was_short: bool) -> bool {
-        self.exceeds(if was_short { RELIEF_PERCENT } else { SHORT_PERCENT })
+        self.exceeds(if was_short { RELIEF } else { SHORT })
     }
 
     fn interval(self) -> Duration {
-        let millis = self.part(SHRINK_PERCENT).saturating_sub(self.used_bytes) / GROWTH_BYTES_PER_MILLISECOND;
+        let millis = self.part(SHRINK).saturating_sub(self.used_bytes) / GROWTH_BYTES_PER_MILLISECOND;
         Duration::from_millis(millis).clamp(INTERVAL_MIN, INTERVAL_MAX)
     }
 }
@@ -146,13 +157,19 @@ mod tests {
 
     #[test]
     fn the_cache_gives_way_before_work_does_and_a_shortage_outlasts_its_threshold() {
-        // Of 1000 bytes, with 100 in the cache.
-        for (used_bytes, cache_bytes_max, becomes_short, stays_short) in
+        // In MiB, of 1000 with 100 in the cache.
+        for (used_mib, cache_mib_max, becomes_short, stays_short) in
             [(300, 550, false, false), (790, 60, false, false), (860, 0, false, true), (890, 0, true, true)]
         {
-            let usage = Usage { used_bytes, memory_bytes: 1000 };
-            let actual = (usage.cache_bytes_max(100), usage.is_short(false), usage.is_short(true));
-            assert_eq!(actual, (cache_bytes_max, becomes_short, stays_short), "{used_bytes}");
+            let usage = Usage { used_bytes: used_mib << 20, memory_bytes: 1000 << 20 };
+            let actual = (usage.cache_bytes_max(100 << 20) >> 20, usage.is_short(false), usage.is_short(true));
+            assert_eq!(actual, (cache_mib_max, becomes_short, stays_short), "{used_mib}");
         }
+    }
+
+    #[test]
+    fn a_small_member_takes_less_work_sooner() {
+        let tight_mib = |mib: u64| Usage { used_bytes: 0, memory_bytes: mib << 20 }.part(TIGHT) >> 20;
+        assert_eq!([64, 128, 1000].map(tight_mib), [32, 80, 800]);
     }
 }

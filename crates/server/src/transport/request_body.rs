@@ -17,6 +17,12 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+/// The charge for a call covers this much of its unread request.
+const COVERED_BYTES_MAX: usize = 2 << 10;
+
+/// The error of a body that was discarded for lack of memory.
+const DISCARDED: Reason = Reason::ENHANCE_YOUR_CALM;
+
 /// The body of a request. Trailers of HTTP/2 requests are discarded.
 pub enum RequestBody {
     /// An HTTP/1 body.
@@ -41,6 +47,13 @@ pub enum BodyError {
     /// Over either, behind an axum router.
     #[error(transparent)]
     Routed(#[from] axum::Error),
+}
+
+impl BodyError {
+    /// Whether the server has discarded the request for lack of memory.
+    pub fn is_discarded(&self) -> bool {
+        matches!(self, Self::Http2(error) if error.reason() == Some(DISCARDED) && !error.is_remote())
+    }
 }
 
 impl RequestBody {
@@ -216,6 +229,16 @@ impl Future for Pump {
         channel.pump.register(context.waker());
         let mut buffer = channel.buffer.lock();
         while !buffer.is_closed {
+            if buffer.bytes > COVERED_BYTES_MAX && buffer.hold.as_ref().is_some_and(|hold| hold.account().is_flooded())
+            {
+                while let Some(chunk) = buffer.pop() {
+                    release(stream.flow_control(), chunk.len());
+                }
+                buffer.is_closed = true;
+                buffer.error = Some(DISCARDED.into());
+                channel.reader.wake();
+                break;
+            }
             match ready!(stream.poll_data(context)) {
                 Some(Ok(data)) => buffer.push(data),
                 Some(Err(error)) => (buffer.is_closed, buffer.error) = (true, Some(error)),

@@ -44,6 +44,7 @@ pub(super) struct Ledger {
     overdraft: [usize; Use::COUNT],
     client_bytes: usize,
     work_bytes: usize,
+    pub is_tight: bool,
     pub is_short: bool,
 }
 
@@ -51,7 +52,16 @@ impl Ledger {
     pub fn new(memory_bytes: usize) -> Self {
         let caps = [usize::MAX; Use::COUNT];
         let none = [0; Use::COUNT];
-        Self { memory_bytes, caps, used: none, overdraft: none, client_bytes: 0, work_bytes: 0, is_short: false }
+        Self {
+            memory_bytes,
+            caps,
+            used: none,
+            overdraft: none,
+            client_bytes: 0,
+            work_bytes: 0,
+            is_tight: false,
+            is_short: false,
+        }
     }
 
     pub fn charged_bytes(&self) -> usize {
@@ -75,7 +85,8 @@ impl Ledger {
     /// The bytes in a pool, and its present limit. Neither pool can take everything from the other.
     fn pool(&self, pool: Pool) -> (usize, usize) {
         let all = if self.is_short { self.bytes_max() / 4 } else { self.bytes_max() };
-        let (clients_max, work_max) = (clients_max(all), work_max(all));
+        let clients_max = clients_max(all);
+        let work_max = if self.is_tight && !self.is_short { work_max(all) / 2 } else { work_max(all) };
         match pool {
             Pool::Clients => (self.client_bytes, clients_max.min(all - self.work_bytes.min(work_max))),
             // Work can wait, so it leaves room for calls that arrive meanwhile.
@@ -117,7 +128,12 @@ impl Ledger {
             Refused::Always => true,
         };
         let spare_bytes = if is_sparing { self.pool(rule.pool).1 / 8 } else { 0 };
-        if needs_memory && !self.has_memory(keyspace, rule.pool, amount.saturating_mul(rule.unit_bytes), spare_bytes) {
+        // A member that is full of data can stay tight for good, so one job and one watcher's catch-up must still run.
+        let is_due = is_alone && self.is_tight && !self.is_short && matches!(purpose, Use::Jobs | Use::WatchBacklog);
+        if needs_memory
+            && !is_due
+            && !self.has_memory(keyspace, rule.pool, amount.saturating_mul(rule.unit_bytes), spare_bytes)
+        {
             return Err(Shortage::Memory);
         }
         Ok(())

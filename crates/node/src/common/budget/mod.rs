@@ -157,6 +157,14 @@ impl Budget {
         bytes > bytes_max + bytes_max / 8
     }
 
+    /// Reports whether the process's real usage is high. Meanwhile, work gets only half of its part, because it takes
+    /// more memory than it is charged: messages are copied while they are encoded.
+    pub fn set_tight(&self, is_tight: bool) {
+        let mut state = self.lock();
+        state.ledger.is_tight = is_tight;
+        grant(state);
+    }
+
     /// Reports whether the process's real usage is near its limit. Meanwhile, only a quarter of the budget is available.
     pub fn set_short(&self, is_short: bool) {
         let mut state = self.lock();

@@ -96,6 +96,14 @@ fn state_and_a_shortage_leave_less_for_jobs() {
 }
 
 #[test]
+fn a_tight_member_does_half_as_much_work_but_still_runs_a_large_job_alone() {
+    let budget = small();
+    budget.set_tight(true);
+    assert_eq!((fill(&budget, Use::Responses, MIB).len(), fill(&budget, Use::Watchers, MIB).len()), (18, 32));
+    assert_eq!(fill(&budget, Use::Jobs, 20 * MIB).len(), 1);
+}
+
+#[test]
 fn a_job_waits_holding_nothing_and_is_rejected_if_it_can_never_fit() {
     let budget = small().with_cap(Use::Scans, 2);
     let running = budget.charge(Use::Jobs, 30 * MIB);

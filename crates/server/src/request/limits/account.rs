@@ -137,6 +137,13 @@ impl Account {
         self.is_behind() || self.streams.load(Relaxed) > LIGHT_STREAMS_MAX
     }
 
+    /// Whether it must not buffer more of its requests. Many connections could fill their windows before any
+    /// [monitor](Self::monitor) acts.
+    pub fn is_flooded(&self) -> bool {
+        let is_full = |budget: &Budget| budget.used(Use::Unread) >= budget.memory_bytes() / 8;
+        self.is_hoarding() && self.charges.get().is_some_and(|charges| is_full(charges.unread.budget()))
+    }
+
     /// Records that the client has accepted part of a response.
     pub fn advance(&self) {
         self.last_progress.store(self.tick.load(Relaxed), Relaxed);

@@ -329,10 +329,21 @@ fn sync_tree(path: &Path) -> io::Result<()> {
     sync().or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
 
-/// Returns the total size of all rows after `batch`, given the size `before`, and the memory that its deletes may pin.
-fn batch_cost(tree: &Tree, before: u64, batch: &Batch) -> io::Result<(u64, usize)> {
+struct BatchCost {
+    /// The total size of all rows after the batch.
+    used_bytes: u64,
+    /// The memory that the batch may pin beyond its own rows.
+    pinned_by_deletes: usize,
+    pinned_by_puts: usize,
+}
+
+/// `before` is the total size of all rows so far.
+fn batch_cost(tree: &Tree, before: u64, batch: &Batch) -> io::Result<BatchCost> {
     let mut used = before;
     let mut pinned = 0;
+    let mut put_bytes = 0;
+    let misses = || tree.storage_stats().cache.cache_misses;
+    let misses_before = misses();
     let mut written: HashMap<&[u8], usize> = HashMap::new();
     for (key, value) in batch.operations() {
         let new = value.map_or(0, |value| key.len() + value.len());
@@ -344,8 +355,12 @@ fn batch_cost(tree: &Tree, before: u64, batch: &Batch) -> io::Result<(u64, usize
         if value.is_none() {
             pinned += DELETE_BYTES_MIN.max(DELETE_ROWS * old);
         }
+        put_bytes += new;
     }
-    Ok((used, pinned))
+    // Scattered puts each load a leaf, and pin its other rows too. Assume that it is half full of similar ones.
+    let loaded_leaves = ((misses() - misses_before) as usize).min(written.len());
+    let neighbour_bytes = loaded_leaves * (LEAF_FANOUT / 2) * (put_bytes / written.len().max(1));
+    Ok(BatchCost { used_bytes: used, pinned_by_deletes: pinned, pinned_by_puts: neighbour_bytes })
 }
 
 /// A compare-and-swap from `None` to `None` changes no row, but makes sled merge the key's leaf if it is empty. A merge
@@ -398,7 +413,8 @@ impl Engine for SledEngine {
     fn write(&self, batch: &Batch) -> Result<(), EngineError> {
         self.space.admit(batch, || self.flush())?;
         let mut used_bytes = self.used_bytes.lock();
-        let (after, pinned_by_deletes) = self.with_tree(|tree| batch_cost(tree, *used_bytes, batch))?;
+        let BatchCost { used_bytes: after, pinned_by_deletes, pinned_by_puts } =
+            self.with_tree(|tree| batch_cost(tree, *used_bytes, batch))?;
         let mut writes = sled::Batch::default();
         for (key, value) in batch.operations() {
             match value {
@@ -414,7 +430,7 @@ impl Engine for SledEngine {
         *used_bytes = after;
         // A merged leaf is freed, so the deletes that emptied it pin nothing. Assume that it was half full.
         let pinning_deletes = batch.deletes.saturating_sub(merged * LEAF_FANOUT / 2);
-        let pinned = batch.bytes() + pinned_by_deletes / batch.deletes.max(1) * pinning_deletes;
+        let pinned = batch.bytes() + pinned_by_puts + pinned_by_deletes / batch.deletes.max(1) * pinning_deletes;
         self.pinned_bytes.fetch_add(pinned, Ordering::Relaxed);
         drop(used_bytes);
         self.recycle_if_due()
