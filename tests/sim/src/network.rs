@@ -43,12 +43,22 @@ pub struct Link {
     pub packet_bytes_max: Option<usize>,
     /// Whether a firewall suspends the connections that were opened in this direction. The others still work.
     pub blocks_port: bool,
+    /// Whether a firewall refuses new connections in this direction, as if nothing listened.
+    pub refuses_port: bool,
 }
 
 impl Link {
     /// A link without faults.
     pub fn with_delay(delay_ms: (u64, u64)) -> Self {
-        Self { blocked: false, delay_ms, loss: 0, set_up: Duration::ZERO, packet_bytes_max: None, blocks_port: false }
+        Self {
+            blocked: false,
+            delay_ms,
+            loss: 0,
+            set_up: Duration::ZERO,
+            packet_bytes_max: None,
+            blocks_port: false,
+            refuses_port: false,
+        }
     }
 }
 
@@ -63,6 +73,8 @@ pub enum LinkFault {
     Distant,
     /// The machine can connect to the others, but they cannot connect to it.
     BlockedPort,
+    /// Its connections are reset and its port refuses new ones, so that it seems to have been killed.
+    RefusedPort,
 }
 
 /// The network shared by all machines.
@@ -155,7 +167,11 @@ impl Network {
                 LinkFault::Lossy => link.loss = 200,
                 LinkFault::Distant => link.delay_ms = (100, 100),
                 LinkFault::BlockedPort => link.blocks_port |= to == machine,
+                LinkFault::RefusedPort => link.refuses_port |= to == machine,
             });
+        }
+        if fault == LinkFault::RefusedPort {
+            self.reset(machine, other);
         }
     }
 
@@ -258,7 +274,8 @@ impl Network {
             return Err(io::ErrorKind::TimedOut.into());
         }
         let mut inner = self.inner.lock();
-        let Some((owner, accept)) = inner.listeners.get(&address).cloned() else {
+        let listener = inner.listeners.get(&address).filter(|_| !inner.links[machine][remote].refuses_port);
+        let Some((owner, accept)) = listener.cloned() else {
             return Err(io::ErrorKind::ConnectionRefused.into());
         };
         let Some(peer_clock) = peer_clock(owner) else { return Err(io::ErrorKind::ConnectionRefused.into()) };

@@ -722,8 +722,13 @@ fn draw_targeted_faults(random: &mut Random, members: usize, length: Duration) -
 
 /// Faults of one member that heartbeats do not reveal, long enough for it to find itself unfit.
 fn draw_sick_members(random: &mut Random, members: usize, length: Duration) -> Vec<(Duration, Fault)> {
-    const LINK_FAULTS: [LinkFault; 4] =
-        [LinkFault::DropsLargePackets, LinkFault::Lossy, LinkFault::Distant, LinkFault::BlockedPort];
+    const LINK_FAULTS: [LinkFault; 5] = [
+        LinkFault::DropsLargePackets,
+        LinkFault::Lossy,
+        LinkFault::Distant,
+        LinkFault::BlockedPort,
+        LinkFault::RefusedPort,
+    ];
     let family = FaultFamily { kinds: LINK_FAULTS.len() as u64 + 1, chance: 100, max: 2 };
     draw_family(random, family, members, length, |random, kind, machine| {
         let length = random.millis(3000, 12_000);

@@ -8,6 +8,7 @@ use crate::common::error::Error;
 use crate::common::fair_share::{self, Bulk};
 use crate::common::ids::KeyspaceId;
 use crate::common::keyspace_kind::KeyspaceKind;
+use crate::condition::rank_targets;
 use crate::env::{ByteStream, in_real_time};
 use crate::fleet::listed::staying;
 use crate::fleet::{self, Fleet, KeyspaceError};
@@ -266,12 +267,14 @@ impl Node {
         Err(KeyspaceError::NotServedHere { name: name.to_owned(), members })
     }
 
-    /// Moves the members whose replica of a keyspace has reported a fault to the end.
+    /// Puts the members to which a call can be forwarded in the order in which they are tried. Those behind a broken
+    /// link are left out, except as a last resort.
     #[doc(hidden)]
-    pub fn put_fit_replicas_first(&self, keyspace: &str, members: &mut [MemberId]) {
-        if let Some(id) = self.fleet().catalog().ok().and_then(|catalog| catalog.id_of(keyspace)) {
-            members.sort_by_key(|member| !self.running().group.peers().conditions.is_fit(*member, id));
-        }
+    pub fn rank_targets(&self, keyspace: &str, members: &mut Vec<MemberId>, is_last_resort: bool) {
+        let Some(id) = self.fleet().catalog().ok().and_then(|catalog| catalog.id_of(keyspace)) else { return };
+        let conditions = &self.running().group.peers().conditions;
+        *members =
+            rank_targets(members.iter().map(|member| (*member, conditions.suitability(*member, id))), is_last_resort);
     }
 
     /// Whether this member stores none of the default keyspace's keys and leases. A [`Keyspace`] then forwards requests on

@@ -16,17 +16,12 @@ pub(crate) fn find_successor(group: &Group, config: &Config, least: Suitability)
     let is_active = membership::active(group, config);
     let has_log = has_log(group, config);
     let suitability = |voter| {
-        if !is_active(voter) {
-            Suitability::Unreachable
-        } else if !group.is_member_fit(voter) {
-            Suitability::Unfit
-        } else if !has_log(voter) {
-            Suitability::Behind
-        } else if group.peers().conditions.is_demoted(voter) {
-            Suitability::Demoted
-        } else {
-            Suitability::Fit
-        }
+        let by_log = match (is_active(voter), has_log(voter)) {
+            (false, _) => Suitability::Unreachable,
+            (true, false) => Suitability::Behind,
+            (true, true) => Suitability::Fit,
+        };
+        by_log.min(group.suitability_of(voter))
     };
     let voters = in_order_of_preference(group.raft.voters_in_log(), group.state.member, &group.raft.matching());
     choose_successor(voters.into_iter().map(|voter| (voter, suitability(voter))), least)

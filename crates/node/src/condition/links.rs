@@ -50,12 +50,22 @@ pub(crate) enum ProbeOutcome {
     Refused,
 }
 
+/// Whether a link delivers more than small requests.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum LargePackets {
+    #[default]
+    Pass,
+    /// A probe that tests this is late.
+    InDoubt,
+    Dropped,
+}
+
 #[derive(Default)]
 pub(super) struct Link {
     /// Whether the latest probe has failed.
     pub is_down: bool,
     is_one_way: bool,
-    pub drops_large_packets: bool,
+    pub large_packets: LargePackets,
     /// How many probes in a row were answered.
     pub answers: u64,
     pub round_trips: Window,
@@ -102,7 +112,7 @@ impl Link {
     pub fn state(&self) -> LinkState {
         if self.is_down {
             LinkState::Down
-        } else if self.drops_large_packets {
+        } else if self.large_packets == LargePackets::Dropped {
             LinkState::DropsLargePackets
         } else if self.is_one_way {
             LinkState::OneWay

@@ -3,9 +3,9 @@
 //! Each member judges only itself. Time is counted in checks, so a pause of the process never looks like a fault.
 
 use super::comparison::{Comparison, FLOOR_MICROS};
-use super::links::{Link, ProbeOutcome, Window, micros};
+use super::links::{LargePackets, Link, ProbeOutcome, Window, micros};
 use super::syncs::{SyncSample, Syncs};
-use super::{CHECKS_PER_ELECTION, Fault};
+use super::{CHECKS_PER_ELECTION, Fault, Suitability};
 use crate::common::ids::KeyspaceId;
 use parking_lot::Mutex;
 use quorate_core::MemberId;
@@ -48,8 +48,6 @@ pub(crate) struct Conditions {
     election: Duration,
     pub syncs: Syncs,
     state: Mutex<State>,
-    /// Apart from `state`, because every call reads it.
-    verdict: Mutex<Option<Verdict>>,
     /// The peers whose process seems to have ended.
     gone: watch::Sender<BTreeSet<MemberId>>,
 }
@@ -65,6 +63,9 @@ pub(crate) struct Verdict {
 struct State {
     links: BTreeMap<MemberId, Link>,
     own: OwnState,
+    verdict: Option<Verdict>,
+    /// The keyspaces whose replica is [unsuitable](super::Condition::is_unsuitable).
+    unfit_keyspaces: Vec<u32>,
     sync: SyncSample,
     scheduling: Window,
     /// In the order of [`ONSET_CHECKS`].
@@ -77,8 +78,6 @@ struct State {
 pub(crate) struct OwnState {
     /// Of the default keyspace.
     pub voters: BTreeSet<MemberId>,
-    /// The keyspaces whose replica has a problem of its own.
-    pub unfit_keyspaces: Vec<u32>,
     /// How much later than planned the check began.
     pub lateness: Duration,
     pub is_stopping: bool,
@@ -108,23 +107,38 @@ impl Symptom {
 
 impl Conditions {
     pub fn new(me: MemberId, election: Duration) -> Self {
-        let (syncs, state, verdict, gone) = Default::default();
-        Self { me, election, syncs, state, verdict, gone }
+        let (syncs, state, gone) = Default::default();
+        Self { me, election, syncs, state, gone }
     }
 
     /// The fault that all of this member's replicas share.
     pub fn verdict(&self) -> Option<Verdict> {
-        *self.verdict.lock()
+        self.state.lock().verdict
     }
 
-    /// Whether a peer's replica of a keyspace is fit, and this member can use it. One that reports nothing is fit.
-    pub fn is_fit(&self, peer: MemberId, keyspace: KeyspaceId) -> bool {
-        let is_unfit = |it: &MemberCondition| it.is_unfit || it.unfit_keyspace_ids.contains(&keyspace.get());
-        self.state
-            .lock()
-            .links
-            .get(&peer)
-            .is_none_or(|link| !link.is_down && !link.drops_large_packets && !link.reported().is_some_and(is_unfit))
+    /// How well a peer's replica of a keyspace could serve this member, or succeed it. One that reports nothing is fit.
+    pub fn suitability(&self, peer: MemberId, keyspace: KeyspaceId) -> Suitability {
+        let state = self.state.lock();
+        let Some(link) = state.links.get(&peer) else { return Suitability::Fit };
+        if link.is_down || link.large_packets != LargePackets::Pass {
+            return Suitability::Unreachable;
+        }
+        match link.reported() {
+            Some(report) if report.is_unfit || report.unfit_keyspace_ids.contains(&keyspace.get()) => {
+                Suitability::Unfit
+            }
+            Some(report) if report.is_demoted => Suitability::Demoted,
+            Some(_) | None => Suitability::Fit,
+        }
+    }
+
+    /// Whether the latest probe of a peer has failed.
+    pub fn is_down(&self, peer: MemberId) -> bool {
+        self.state.lock().links.get(&peer).is_some_and(|link| link.is_down)
+    }
+
+    pub fn is_any_down(&self) -> bool {
+        self.state.lock().links.values().any(|link| link.is_down)
     }
 
     /// Records that a fault makes this member give up a leadership.
@@ -132,13 +146,9 @@ impl Conditions {
         self.state.lock().demoted_at = Some(Instant::now());
     }
 
-    /// Whether a fault has made a peer, or this member, give up a leadership lately.
-    pub fn is_demoted(&self, member: MemberId) -> bool {
-        let state = self.state.lock();
-        if member == self.me {
-            return state.is_demoted();
-        }
-        state.links.get(&member).and_then(Link::reported).is_some_and(|report| report.is_demoted)
+    /// Whether a fault has made this member give up a leadership lately.
+    pub fn is_demoted(&self) -> bool {
+        self.state.lock().is_demoted()
     }
 
     /// Whether lost large packets keep this member from a majority of these voters, which can do without it.
@@ -178,7 +188,12 @@ impl Conditions {
                 verdicts.push(Verdict { fault, is_recovering: symptom.contradictions > 0 });
             }
         }
-        *self.verdict.lock() = verdicts.into_iter().min_by_key(|verdict| verdict.is_recovering);
+        state.verdict = verdicts.into_iter().min_by_key(|verdict| verdict.is_recovering);
+    }
+
+    /// Sets the keyspaces for which the peers should prefer another member.
+    pub fn set_unfit_keyspaces(&self, keyspaces: Vec<u32>) {
+        self.state.lock().unfit_keyspaces = keyspaces;
     }
 
     /// The response to a probe from `peer`.
@@ -188,10 +203,10 @@ impl Conditions {
     }
 
     fn own_report(&self, state: &State, includes_link: impl Fn(MemberId) -> bool) -> MemberCondition {
-        let unfit_keyspaces = &state.own.unfit_keyspaces;
+        let unfit_keyspaces = &state.unfit_keyspaces;
         let links = state.links.iter().filter(|(peer, _)| includes_link(**peer));
         MemberCondition {
-            is_unfit: self.verdict().is_some() || state.own.is_stopping || unfit_keyspaces.len() > UNFIT_KEYSPACES_MAX,
+            is_unfit: state.verdict.is_some() || state.own.is_stopping || unfit_keyspaces.len() > UNFIT_KEYSPACES_MAX,
             unfit_keyspace_ids: unfit_keyspaces.iter().copied().take(UNFIT_KEYSPACES_MAX).collect(),
             is_demoted: state.is_demoted(),
             sync_micros: micros(state.sync.longest),
@@ -219,19 +234,23 @@ impl Conditions {
         self.state.lock().links.get(&peer).map(|link| (link.answers, link.round_trips.slow())).unwrap_or_default()
     }
 
-    pub fn record_large_probe(&self, peer: MemberId, has_arrived: bool) {
+    pub fn large_packets(&self, peer: MemberId) -> LargePackets {
+        self.state.lock().links.get(&peer).map(|link| link.large_packets).unwrap_or_default()
+    }
+
+    pub fn set_large_packets(&self, peer: MemberId, large_packets: LargePackets) {
         if let Some(link) = self.state.lock().links.get_mut(&peer) {
-            link.drops_large_packets = !has_arrived;
+            link.large_packets = large_packets;
         }
     }
 
-    /// Whether any link of this member or of `peer` drops large packets. The link between them then may as well.
+    /// Whether any link of this member or of `peer` seems to drop large packets. The link between them then may as well.
     pub fn may_drop_large_packets(&self, peer: MemberId) -> bool {
         let state = self.state.lock();
         let is_involved = |from: MemberId, to: u64| from == peer || to == peer.get() || to == self.me.get();
         state.links.iter().any(|(from, link)| {
             let mut reported = link.reported().into_iter().flat_map(|report| &report.links);
-            link.state() == LinkState::DropsLargePackets
+            !link.is_down && link.large_packets != LargePackets::Pass
                 || reported.any(|it| it.state() == LinkState::DropsLargePackets && is_involved(*from, it.member_id))
         })
     }

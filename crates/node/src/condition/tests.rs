@@ -1,6 +1,7 @@
 //! The decisions, as tables of cases.
 
 use super::comparison::Comparison;
+use super::serving::{Client, Demand, Need, Others, Route, who_serves};
 use super::*;
 use crate::common::ids::KeyspaceId;
 use quorate_core::MemberId;
@@ -11,32 +12,61 @@ use std::time::Duration;
 const MS: u64 = 1000;
 
 #[test]
-fn what_a_leader_does_follows_from_its_condition() {
+fn serving_leading_and_succeeding_follow_from_one_condition() {
     use Leadership::{GoSilent, Keep};
+    use Route::{Elsewhere, Here};
     use Suitability::{Demoted, Fit};
     let hand_over = |checks, to| Leadership::HandOver { checks, to };
     let fit = Condition::default();
     let unfit = |fault| Condition { fault: Some(fault), ..fit };
-    // The condition, what a leader does, and whether a follower yields elections.
-    for (condition, leadership, yields) in [
-        (fit, Keep, false),
-        (Condition { has_backlog: true, ..fit }, hand_over(2, Demoted), false),
-        (Condition { is_stuck: true, ..fit }, Keep, true),
-        (Condition { is_stuck: true, is_election_overdue: true, ..fit }, Keep, false),
-        (unfit(Fault::DiskFull), hand_over(1, Demoted), true),
-        (Condition { is_idle: true, ..unfit(Fault::DiskFull) }, hand_over(1, Demoted), true),
-        (unfit(Fault::NotApplying), hand_over(1, Demoted), true),
-        (unfit(Fault::SlowDisk), hand_over(5, Demoted), true),
-        (Condition { is_idle: true, ..unfit(Fault::SlowDisk) }, Keep, true),
-        (Condition { is_recovering: true, ..unfit(Fault::SlowDisk) }, Keep, true),
-        (unfit(Fault::SlowLinks), hand_over(1, Fit), true),
-        (Condition { is_idle: true, ..unfit(Fault::Disconnected) }, hand_over(4, Demoted), true),
-        (unfit(Fault::DropsLargePackets), GoSilent, true),
-        (Condition { is_election_overdue: true, ..unfit(Fault::DropsLargePackets) }, GoSilent, false),
+    let slow = unfit(Fault::SlowDisk);
+    let stuck = Condition { is_stuck: true, has_symptom: true, ..fit };
+    // The condition; who serves a new call and an open watch; what a leader does; whether it is a good successor; and
+    // whether it yields elections.
+    for (condition, routes, leadership, succeeds, yields) in [
+        (fit, [Here, Here], Keep, true, false),
+        (Condition { contact: Contact::Leaderless, ..fit }, [Here, Here], Keep, true, false),
+        (Condition { contact: Contact::CutOff, ..fit }, [Elsewhere, Elsewhere], Keep, true, false),
+        (Condition { has_symptom: true, ..fit }, [Here, Here], Keep, false, false),
+        (Condition { has_backlog: true, ..fit }, [Here, Here], hand_over(2, Demoted), false, false),
+        (stuck, [Here, Here], Keep, false, true),
+        (Condition { is_election_overdue: true, ..stuck }, [Here, Here], Keep, false, false),
+        (unfit(Fault::DiskFull), [Elsewhere; 2], hand_over(1, Demoted), false, true),
+        (Condition { is_idle: true, ..unfit(Fault::DiskFull) }, [Elsewhere; 2], hand_over(1, Demoted), false, true),
+        (unfit(Fault::NotApplying), [Elsewhere; 2], hand_over(1, Demoted), false, true),
+        (slow, [Elsewhere, Here], hand_over(5, Demoted), false, true),
+        (Condition { is_stuck: true, ..slow }, [Elsewhere; 2], hand_over(5, Demoted), false, true),
+        (Condition { is_idle: true, ..slow }, [Elsewhere, Here], Keep, false, true),
+        (Condition { is_recovering: true, ..slow }, [Elsewhere, Here], Keep, false, true),
+        (unfit(Fault::SlowLinks), [Elsewhere, Here], hand_over(1, Fit), false, true),
+        (Condition { is_idle: true, ..unfit(Fault::Disconnected) }, [Elsewhere; 2], hand_over(4, Demoted), false, true),
+        (unfit(Fault::DropsLargePackets), [Elsewhere; 2], GoSilent, false, true),
+        (
+            Condition { is_election_overdue: true, ..unfit(Fault::DropsLargePackets) },
+            [Elsewhere; 2],
+            GoSilent,
+            false,
+            false,
+        ),
     ] {
-        assert_eq!((condition.leadership(), condition.yields_elections()), (leadership, yields), "{condition:?}");
+        let route = |(need, is_accepted)| {
+            let demand = Demand { need, client: Client::Other, requires_leader: false, is_accepted };
+            who_serves(condition.replica_state(), condition.contact, demand, Others::Untried)
+        };
+        assert_eq!([(Need::Quorum, false), (Need::Stream, true)].map(route), routes, "{condition:?}");
+        assert_eq!(condition.leadership(), leadership, "{condition:?}");
+        assert_eq!((!condition.is_unsuitable(), condition.yields_elections()), (succeeds, yields), "{condition:?}");
         assert_eq!(condition.refuses_leadership(), yields && condition.is_stuck, "{condition:?}");
+        assert!(condition.is_in_trouble() || routes == [Here; 2], "nothing would wake the calls of {condition:?}");
     }
+}
+
+#[test]
+fn a_call_is_sent_on_a_broken_link_only_as_a_last_resort() {
+    use Suitability::{Demoted, Fit, Unfit, Unreachable};
+    let replicas = || [Unreachable, Unfit, Demoted, Fit].into_iter().enumerate();
+    assert_eq!(rank_targets(replicas(), false), [2, 3, 1]);
+    assert_eq!(rank_targets(replicas(), true), [2, 3, 1, 0]);
 }
 
 #[test]
@@ -119,6 +149,7 @@ fn a_disk_is_slow_only_beside_a_much_faster_majority() {
         ("below the floor", three(), 40, false),
         ("another is nearly as slow", three().member(2, slow), 300, false),
         ("two of five are slow", Reports::healthy(5).member(2, slow), 300, true),
+        ("starved", three().member(1, |it| it.scheduling_micros = 100 * MS), 300, false),
         ("another is down", three().down(3), 300, false),
         ("another is idle", three().member(2, |it| it.sync_age_micros = 5000 * MS), 300, false),
         ("idle since the write that hangs", three().member(2, |it| it.sync_age_micros = 5000 * MS), 5000, true),
@@ -207,19 +238,23 @@ async fn a_fault_begins_and_ends_only_after_several_checks() {
 
 #[tokio::test]
 async fn a_peer_is_fit_unless_it_says_otherwise_or_does_not_answer() {
+    use Suitability::{Demoted, Fit, Unfit, Unreachable};
     let conditions = Conditions::new(MemberId::new(1), Duration::from_secs(1));
     let peer = MemberId::new(2);
-    let fitness = || [KeyspaceId::DEFAULT, KeyspaceId::new(7)].map(|keyspace| conditions.is_fit(peer, keyspace));
-    assert_eq!(fitness(), [true, true]);
+    let suitability = || [KeyspaceId::DEFAULT, KeyspaceId::new(7)].map(|id| conditions.suitability(peer, id));
+    assert_eq!(suitability(), [Fit; 2]);
     let fit = MemberCondition::default;
     for (outcome, expected) in [
-        (answered(None), [true, true]),
-        (answered(Some(MemberCondition { unfit_keyspace_ids: vec![7], ..fit() })), [true, false]),
-        (answered(Some(MemberCondition { is_unfit: true, ..fit() })), [false, false]),
-        (answered(Some(fit())), [true, true]),
-        (ProbeOutcome::Unanswered, [false, false]),
+        (answered(None), [Fit; 2]),
+        (answered(Some(MemberCondition { unfit_keyspace_ids: vec![7], ..fit() })), [Fit, Unfit]),
+        (answered(Some(MemberCondition { is_unfit: true, ..fit() })), [Unfit; 2]),
+        (answered(Some(MemberCondition { is_demoted: true, ..fit() })), [Demoted; 2]),
+        (ProbeOutcome::Unanswered, [Unreachable; 2]),
+        (answered(Some(fit())), [Fit; 2]),
     ] {
         conditions.record_probe(peer, outcome);
-        assert_eq!(fitness(), expected);
+        assert_eq!(suitability(), expected);
     }
+    conditions.set_large_packets(peer, LargePackets::InDoubt);
+    assert_eq!(suitability(), [Unreachable; 2]);
 }

@@ -32,7 +32,7 @@ pub(crate) struct Monitor {
     unfit_leaders: BTreeMap<u32, u32>,
     /// The IDs of the replicas that are transferring their leadership.
     handing_over: BTreeSet<u32>,
-    /// The IDs of the replicas whose progress is sampled.
+    /// The IDs of the replicas that are checked. A quiescent one is not, while all is well.
     sampled: BTreeSet<u32>,
     is_in_leader_zone: bool,
 }
@@ -60,18 +60,51 @@ impl Monitor {
             }
             let lateness = due.elapsed();
             let Some(running) = self.replicas.upgrade() else { return };
-            self.sampled.insert(running.default.id);
-            self.sampled.extend(running.awake().iter().map(|replica| replica.id));
+            let has_member_fault = self.check_member(&running, lateness);
+            let replicas = self.select_replicas(&running, has_member_fault);
             if check == 0 {
                 self.observe_progress(&running, election);
                 self.is_in_leader_zone =
                     self.config.options.zone.as_deref().is_some_and(|zone| running.is_leader_zone(zone));
             }
-            let replicas = self.check_member(&running, lateness);
-            for (replica, successor) in self.check_replicas(replicas) {
+            let checked: Vec<_> =
+                replicas.into_iter().map(|replica| (replica.group.check_condition(), replica)).collect();
+            self.record_conditions(&running, &checked);
+            for (replica, successor) in self.check_replicas(checked) {
                 handovers.push(hand_over(replica, successor));
             }
         }
+    }
+
+    /// Returns the replicas whose condition may have changed.
+    fn select_replicas(&mut self, running: &Replicas, has_member_fault: bool) -> Vec<Arc<Replica>> {
+        let conditions = &running.cluster().peers().conditions;
+        let mut named = running.awake();
+        if has_member_fault || running.cluster().is_disk_full() {
+            named = running.named();
+        } else if conditions.is_any_down() {
+            // A quiescent replica may hear its leader's pulses, and not notice that its own requests would fail.
+            let has_lost_leader =
+                |replica: &Arc<Replica>| replica.group.role().leader.is_some_and(|id| conditions.is_down(id));
+            named.extend(running.named().into_iter().filter(has_lost_leader));
+        }
+        self.sampled.insert(running.default.id);
+        self.sampled.extend(named.iter().map(|replica| replica.id));
+        self.sampled.iter().filter_map(|id| running.get(ReplicaId::new(*id))).collect()
+    }
+
+    /// Tells the peers which replicas to avoid, and keeps checking each until it is well again.
+    fn record_conditions(&mut self, running: &Replicas, checked: &[(Condition, Arc<Replica>)]) {
+        let mut unfit_keyspaces = Vec::new();
+        for (condition, replica) in checked {
+            if condition.is_in_trouble() || condition.is_unsuitable() {
+                self.sampled.insert(replica.id);
+            }
+            if condition.is_unsuitable() {
+                unfit_keyspaces.push(replica.group.state.keyspace_id.get());
+            }
+        }
+        running.cluster().peers().conditions.set_unfit_keyspaces(unfit_keyspaces);
     }
 
     /// A group can quiesce while a replica still applies its entries, so each is sampled until it has been seen both
@@ -85,19 +118,13 @@ impl Monitor {
         });
     }
 
-    /// Returns the replicas whose condition may have changed. Quiescent ones are among them only because of a fault.
-    fn check_member(&self, running: &Replicas, lateness: Duration) -> Vec<Arc<Replica>> {
+    /// Returns whether the member has a fault.
+    fn check_member(&self, running: &Replicas, lateness: Duration) -> bool {
         let cluster = running.cluster();
         let conditions = &cluster.peers().conditions;
-        let replicas: Vec<_> = match cluster.is_disk_full() {
-            true => running.all(),
-            false => self.sampled.iter().filter_map(|id| running.get(ReplicaId::new(*id))).collect(),
-        };
-        let unfit = replicas.iter().filter(|replica| replica.group.has_own_problem());
         let before = conditions.verdict().map(|verdict| verdict.fault);
         conditions.check(OwnState {
             voters: cluster.raft.voters_in_log(),
-            unfit_keyspaces: unfit.map(|replica| replica.group.state.keyspace_id.get()).collect(),
             lateness,
             is_stopping: cluster.peers().stop_notice.is_stopping(),
             is_wal_full: cluster.log.is_short_of_space(),
@@ -109,23 +136,20 @@ impl Monitor {
             Some(fault) => tracing::warn!(%fault, "this member is unfit; forwarding calls to other replicas"),
             None => tracing::info!("this member is fit again"),
         }
-        if fault.or(before).is_some() { running.all() } else { replicas }
+        fault.is_some()
     }
 
     /// Returns the leaders that hand over now, each with its successor.
-    fn check_replicas(&mut self, replicas: Vec<Arc<Replica>>) -> Vec<(Arc<Replica>, MemberId)> {
+    fn check_replicas(&mut self, checked: Vec<(Condition, Arc<Replica>)>) -> Vec<(Arc<Replica>, MemberId)> {
         let previous = std::mem::take(&mut self.unfit_leaders);
         let mut handovers = Vec::new();
-        for replica in replicas {
+        for (condition, replica) in checked {
             let group = &replica.group;
-            let condition = group.condition();
             group.raft.yield_elections(condition.yields_elections(), condition.refuses_leadership());
             let is_leader = group.role().is_leader && !self.handing_over.contains(&replica.id);
             let leadership = if is_leader { condition.leadership() } else { Leadership::Keep };
             let unfit_checks = previous.get(&replica.id).copied().unwrap_or(0).saturating_add(1);
-            let is_silent = leadership == Leadership::GoSilent
-                && (unfit_checks / SILENT_CHECKS).is_multiple_of(2)
-                && group.peers().conditions.drops_large_packets_to(&group.raft.voters_in_log());
+            let is_silent = leadership == Leadership::GoSilent && (unfit_checks / SILENT_CHECKS).is_multiple_of(2);
             if group.raft.set_silent(is_silent) && is_silent {
                 record_departure(&replica, condition, "going silent, so that the others elect a leader");
             }

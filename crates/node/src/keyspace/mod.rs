@@ -29,6 +29,7 @@ pub(crate) mod validate;
 mod waiters;
 pub mod watch;
 
+use condition::LatestCondition;
 pub(crate) use condition::check_storage;
 pub(crate) use maintenance::{Maintenance, MaintenanceOptions};
 pub(crate) use options::{group_options, maintenance_options};
@@ -64,7 +65,7 @@ use quorate_wal::GroupLog;
 use quota::Space;
 use read_index::ReadIndex;
 use replay::ReplayWriteBack;
-use serving::{Attempt, Outage, attempt};
+use serving::{Attempt, attempt};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -115,7 +116,7 @@ pub(crate) struct Group {
     forwarded: mpsc::Sender<Forwarded>,
     reads: ReadIndex,
     lease_forwarder: LeaseForwarder,
-    pub(crate) outage: Arc<Outage>,
+    pub(crate) latest_condition: Arc<LatestCondition>,
     pub(crate) space: Space,
     pub(crate) log: GroupLog,
     pub(crate) archive_hold: ArchiveHold,
@@ -153,6 +154,7 @@ impl Group {
         let applied = last_of(store.applied()).unwrap_or_default();
         let replay = env.clone();
         let tokens = Tokens::new(options.token_ttl, options.tokens_max);
+        tokens.miss_revocations_through(applied.index);
         let slow_apply = options.slow_apply;
         let state = GroupState::new(
             group,
@@ -174,7 +176,7 @@ impl Group {
         let role = raft.role();
         let (proposals, local) = mpsc::channel(options.waiting_max);
         let (forwarded, forwarded_receiver) = mpsc::channel(FORWARDED_MAX);
-        let outage = Arc::new(Outage::default());
+        let latest_condition = Arc::<LatestCondition>::default();
         let proposer = Proposer {
             state: state.clone(),
             raft: raft.clone(),
@@ -184,8 +186,7 @@ impl Group {
             retries,
             retry_sender,
             role: role.clone(),
-            outage: outage.clone(),
-            election: options.raft.election,
+            condition: latest_condition.clone(),
             give_up_after: options.write_timeout * 2,
             early_commit: options.early_commit,
         };
@@ -205,7 +206,7 @@ impl Group {
             forwarded,
             reads,
             lease_forwarder,
-            outage,
+            latest_condition,
             space,
             log,
             archive_hold: ArchiveHold::default(),

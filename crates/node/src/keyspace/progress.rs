@@ -131,7 +131,7 @@ impl Group {
     /// Whether this replica has a reason to think that it lacks more than the entries in flight.
     pub(crate) fn may_be_stale(&self) -> bool {
         let is_behind = self.is_apply_waiting() || self.has_backlog() || self.is_receiving_snapshot();
-        is_behind || !self.has_leader() || self.is_disk_full() || !self.is_fit()
+        is_behind || !self.has_leader() || self.is_disk_full() || self.condition().fault.is_some()
     }
 
     /// Whether a member lacks entries of this leader, and has acknowledged none for a while.

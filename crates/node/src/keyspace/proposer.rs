@@ -6,11 +6,12 @@
 //! While the replica is out of touch with a leader, the writes of clients stay in the queue, from where they can still be
 //! [withdrawn](super::serving::Attempt).
 
+use super::condition::LatestCondition;
 use super::proposal::{Proposal, let_small_commands_overtake};
-use super::serving::Outage;
 use super::state::GroupState;
 use super::waiters::{Mark, Ready};
 use crate::common::fair_share::{Bulk, SMALL_BYTES_MAX, STEP_BYTES, Turn};
+use crate::condition::Contact;
 use crate::env::large_values;
 use crate::peer::{PeerError, Peers, Pipeline, ResponseReceiver, Slot};
 use crate::raft::{ProposeError, RaftGroup, Role, entry_body};
@@ -56,8 +57,7 @@ pub(super) struct Proposer {
     pub retries: mpsc::UnboundedReceiver<Ready>,
     pub retry_sender: mpsc::UnboundedSender<Ready>,
     pub role: watch::Receiver<Role>,
-    pub outage: Arc<Outage>,
-    pub election: Duration,
+    pub condition: Arc<LatestCondition>,
     /// The longest that any caller waits for a command.
     pub give_up_after: Duration,
     /// Whether this member, as a leader, lets followers commit their writes before it does.
@@ -114,7 +114,7 @@ impl Proposer {
     /// Whether a write that is encoded now would only be left in doubt.
     fn holds_back_clients(&self) -> bool {
         let has_no_leader = self.role.borrow().leader.is_none();
-        has_no_leader || self.outage.has_lasted(self.election, &self.role)
+        has_no_leader || self.condition.get(&self.role).contact != Contact::InTouch
     }
 
     /// Waits for work, or until the `dequeued` commands may no longer be held back. Returns false if the group has been dropped.
@@ -455,8 +455,7 @@ mod tests {
                 retries,
                 retry_sender,
                 role: watch::channel(Role { leader: None, is_leader: false, stopped, ..group.role() }).1,
-                outage: group.outage.clone(),
-                election: group.options.raft.election,
+                condition: group.latest_condition.clone(),
                 give_up_after: Duration::from_secs(60),
                 early_commit: true,
             };

@@ -9,7 +9,7 @@
 //!
 //! A leader with a full disk also rejects forwarded writes, and followers cache that briefly in [`LeaderSpace`].
 //! [`Maintenance`](super::Maintenance) both raises and clears the alarm for a full disk. None of that happens while the
-//! other replicas can [relieve](super::relief) this one.
+//! other replicas can [do without](super::condition) this one.
 
 use super::{Group, validate};
 use crate::common::DISK_FULL_BACKOFF;

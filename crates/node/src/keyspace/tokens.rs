@@ -6,6 +6,7 @@
 use parking_lot::Mutex;
 use quorate_core::AuthState;
 use quorate_core::auth::TokenId;
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -14,6 +15,15 @@ use std::time::Duration;
 
 /// The minimum interval between deadline extensions, so that most uses do not modify the table.
 const SLIDE_STEP: Duration = Duration::from_secs(1);
+
+/// A member's word for a token that it accepts, for the member to which it forwards the token's call.
+#[derive(Serialize, Deserialize)]
+pub struct Voucher {
+    pub(crate) user: String,
+    /// These two tell whether the sender may have missed a change that ends the token.
+    pub(crate) auth_revision: u64,
+    pub(crate) applied_index: u64,
+}
 
 /// The tokens known to this member.
 pub(crate) struct Tokens {
@@ -37,6 +47,8 @@ struct Table {
 struct Revoked {
     ids: HashSet<TokenId>,
     oldest_first: VecDeque<TokenId>,
+    /// Revocations up to this log index may be missing, because the replica has started from a later state.
+    missed_through: u64,
 }
 
 struct Token {
@@ -109,6 +121,16 @@ impl Tokens {
 
     pub(crate) fn is_revoked(&self, id: &TokenId) -> bool {
         self.revoked.lock().ids.contains(id)
+    }
+
+    pub(super) fn miss_revocations_through(&self, index: u64) {
+        self.revoked.lock().missed_through = index;
+    }
+
+    /// Whether a token may have been revoked after the entry at `index`.
+    pub(crate) fn may_be_revoked_after(&self, id: &TokenId, index: u64) -> bool {
+        let revoked = self.revoked.lock();
+        revoked.ids.contains(id) || index < revoked.missed_through
     }
 
     /// Grows whenever [`is_revoked`](Self::is_revoked) becomes true for a token.
@@ -238,5 +260,15 @@ mod tests {
         // Removing expired tokens frees capacity without an eviction.
         tokens.assign(seconds(400), ids[1], "ann", 2);
         assert_eq!((tokens.len(), tokens.evicted()), (1, 1));
+    }
+
+    #[test]
+    fn a_member_that_may_have_missed_a_sign_out_cannot_vouch_for_its_token() {
+        let tokens = Tokens::new(Duration::from_secs(300), 2);
+        let [revoked, unknown] = [1, 2].map(|n| TokenId([n; 32]));
+        tokens.miss_revocations_through(10);
+        tokens.revoke(revoked);
+        assert!(tokens.may_be_revoked_after(&revoked, 20));
+        assert_eq!([9, 10].map(|index| tokens.may_be_revoked_after(&unknown, index)), [true, false]);
     }
 }

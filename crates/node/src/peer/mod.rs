@@ -330,6 +330,11 @@ impl Peers {
         self.traffic.lock().get(&member)?.network_round_trip()
     }
 
+    /// The time since a member last responded to a request of this one. `None` if it never has.
+    pub(crate) fn since_response(&self, member: MemberId) -> Option<Duration> {
+        self.traffic.lock().get(&member)?.since_response()
+    }
+
     /// Adds the traffic metrics of all members.
     #[cfg(feature = "metrics")]
     pub(crate) fn scrape(&self, out: &mut Scrape) {

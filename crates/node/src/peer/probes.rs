@@ -5,7 +5,7 @@
 
 use super::{PeerError, Peers, Traffic, await_response};
 use crate::common::ids::Recipient;
-use crate::condition::{CHECKS_PER_ELECTION, ProbeOutcome};
+use crate::condition::{CHECKS_PER_ELECTION, LargePackets, ProbeOutcome};
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -14,10 +14,11 @@ use pb::response::Kind as PeerResponse;
 use quorate_core::MemberId;
 use quorate_proto::peer as pb;
 use std::collections::BTreeSet;
+use std::future::pending;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 /// More than a jumbo frame.
 const PADDING_BYTES: usize = 10 << 10;
@@ -125,47 +126,55 @@ impl Prober<'_> {
 
     async fn watch_large_packets(&self) {
         let conditions = &self.peers.conditions;
-        let mut was_dropped = false;
+        let mut is_suspect = false;
         while let Some(traffic) = self.traffic() {
             sleep(self.election / CHECKS_PER_ELECTION).await;
-            let is_suspect = was_dropped
-                || conditions.may_drop_large_packets(self.peer)
-                || traffic.has_sent_large_write.swap(false, Relaxed) && !self.is_main_connection_moving().await;
-            if !is_suspect {
+            let needs_padding = conditions.may_drop_large_packets(self.peer);
+            is_suspect |= traffic.has_sent_large_write.swap(false, Relaxed);
+            if !(is_suspect || needs_padding) || conditions.is_down(self.peer) {
                 continue;
             }
-            if let Some(has_arrived) = self.send_large_probe(was_dropped).await {
-                was_dropped = !has_arrived;
-                conditions.record_large_probe(self.peer, has_arrived);
+            let before = conditions.large_packets(self.peer);
+            let outcome = self.test_large_packets(before, needs_padding).await;
+            conditions.set_large_packets(self.peer, outcome.unwrap_or(before));
+            is_suspect = outcome.is_none();
+            if needs_padding {
                 sleep(self.election).await;
             }
         }
     }
 
-    /// Whether the peer has received all that was sent to it, synced or not. A probe arrives after that.
-    async fn is_main_connection_moving(&self) -> bool {
-        let (_, round_trip) = self.peers.conditions.answers(self.peer);
-        let patience = self.election / 2 + round_trip;
-        has_arrived(&self.peers.call(self.peer, Recipient::DEFAULT, self.probe(Bytes::new()), patience).await)
-    }
-
-    /// Returns whether it has arrived, or `None` if small probes have not either. It gets a connection of its own, because
-    /// the main one may only be busy with a large entry.
-    async fn send_large_probe(&self, was_dropped: bool) -> Option<bool> {
-        let (answers_before, round_trip) = self.peers.conditions.answers(self.peer);
-        if answers_before == 0 {
-            return None;
+    /// Returns `None` if small probes have not arrived either.
+    ///
+    /// Two probes must be lost. The one on the main connection arrives after all that was sent before, synced or not, and
+    /// may only be waiting behind a large entry. The one on a new connection may only be waiting for a name server.
+    async fn test_large_packets(&self, before: LargePackets, needs_padding: bool) -> Option<LargePackets> {
+        let conditions = &self.peers.conditions;
+        let (answers_before, round_trip) = conditions.answers(self.peer);
+        let head_start = self.election / 2 + round_trip;
+        let elections = if before == LargePackets::Dropped { RETEST_ELECTIONS } else { 1 };
+        let patience = self.election * elections + round_trip * LARGE_PROBE_ROUND_TRIPS;
+        let on_main = async {
+            let probe = self.probe(if needs_padding { padding() } else { Bytes::new() });
+            self.peers.call(self.peer, Recipient::DEFAULT, probe, head_start + patience).await
+        };
+        let on_new = async {
+            sleep(head_start).await;
+            if before == LargePackets::Pass {
+                conditions.set_large_packets(self.peer, LargePackets::InDoubt);
+            }
+            let urls = self.peers.urls(self.peer);
+            let probe = self.probe(padding());
+            Box::pin(self.peers.call_once(self.peer, &urls, Recipient::DEFAULT, probe, patience, patience)).await
+        };
+        tokio::select! {
+            biased;
+            () = until_arrived(on_main) => return Some(LargePackets::Pass),
+            () = until_arrived(on_new) => return Some(LargePackets::Pass),
+            () = sleep(head_start + patience) => {}
         }
-        let patience = if was_dropped { self.election * RETEST_ELECTIONS } else { self.election };
-        let patience = patience + round_trip * LARGE_PROBE_ROUND_TRIPS;
-        let urls = self.peers.urls(self.peer);
-        let call =
-            self.peers.call_once(self.peer, &urls, Recipient::DEFAULT, self.probe(padding()), patience, patience);
-        if timeout(patience, Box::pin(call)).await.is_ok_and(|response| has_arrived(&response)) {
-            return Some(true);
-        }
-        let (answers, _) = self.peers.conditions.answers(self.peer);
-        (answers >= answers_before + ANSWERS_MIN).then_some(false)
+        let (answers, _) = conditions.answers(self.peer);
+        (answers >= answers_before + ANSWERS_MIN).then_some(LargePackets::Dropped)
     }
 
     fn probe(&self, padding: Bytes) -> PeerRequest {
@@ -176,6 +185,13 @@ impl Prober<'_> {
 /// A version that does not know probes responds with a failure.
 fn has_arrived(response: &Result<PeerResponse, PeerError>) -> bool {
     matches!(response, Ok(_) | Err(PeerError::Failed(_)))
+}
+
+/// Never resolves if the probe is lost.
+async fn until_arrived(response: impl Future<Output = Result<PeerResponse, PeerError>>) {
+    if !has_arrived(&response.await) {
+        pending::<()>().await;
+    }
 }
 
 /// Bytes that compression cannot shorten.

@@ -14,6 +14,7 @@ pub(super) const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 pub(super) struct RoundTrip {
     current: Option<Window>,
     previous_min: Option<Duration>,
+    pub last_response: Option<Instant>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -25,6 +26,7 @@ struct Window {
 impl RoundTrip {
     pub fn record(&mut self, sent: Instant, received: Instant) {
         let took = received - sent;
+        self.last_response = Some(received);
         match &mut self.current {
             Some(window) if received - window.start < PROBE_INTERVAL => window.min = window.min.min(took),
             Some(_) | None => {

@@ -133,6 +133,10 @@ impl Traffic {
         self.network_round_trip.lock().estimate()
     }
 
+    pub(super) fn since_response(&self) -> Option<Duration> {
+        self.network_round_trip.lock().last_response.map(|received| received.elapsed())
+    }
+
     /// Records that a heartbeat or an append is sent. Returns the time since the previous one of the same term.
     pub(crate) fn append_sent(&self, term: u64, now: Instant) -> Option<Duration> {
         let (previous_term, previous) = self.last_append.lock().replace((term, now))?;

@@ -71,7 +71,9 @@ impl LocalKeyspace {
             }
             Confirmation::Preferred => timeout(election, self.first_verdict(needs_root)).await.unwrap_or(Ok(())),
             // Without authentication, a member that has lost its leader reports at once.
-            Confirmation::IfStale if !group.is_fit() || self.auth().enabled() && group.may_be_stale() => {
+            Confirmation::IfStale
+                if group.condition().fault.is_some() || self.auth().enabled() && group.may_be_stale() =>
+            {
                 let mut verdicts: FuturesUnordered<_> =
                     self.other_replicas().into_iter().map(|member| self.ask(member, needs_root)).collect();
                 let first = async {

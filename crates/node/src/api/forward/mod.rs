@@ -15,7 +15,8 @@ pub(super) use serve::accept_calls;
 use crate::api::local::LocalKeyspace;
 use crate::api::{Keyspace, WithHeader};
 use crate::common::error::Error;
-use crate::keyspace::serving::{Attempt, Contact, Demand, Need, Others, Route, attempt};
+use crate::condition::{Contact, Suitability, rank_targets};
+use crate::keyspace::serving::{Attempt, Demand, Need, Others, Route, attempt};
 use crate::peer::fleet_call;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -65,7 +66,7 @@ where
     // The call therefore waits here until another replica has answered.
     let starts_here = |local: &LocalKeyspace| {
         local.route(Demand::embedded(need), Others::Untried) == Route::Here
-            || need != Need::Nothing && local.group().contact(false) >= Contact::CutOff
+            || need != Need::Nothing && local.group().condition().contact >= Contact::CutOff
     };
     if let Some(local) = local.filter(starts_here) {
         let attempt = Attempt::new(Some(began));
@@ -152,13 +153,15 @@ impl Keyspace {
         true
     }
 
-    /// Those that report a fault come after the others, and this member comes last.
+    /// This member comes after the others that it can reach.
     fn replicas_in_order(&self) -> Result<Vec<MemberId>, Error> {
+        let me = self.running.identity.member_id;
         let mut members = self.running.fleet.forwarded_calls.in_order_of_preference(self.holders()?);
+        members.sort_by_key(|member| *member == me);
         let conditions = &self.running.group.peers().conditions;
-        members
-            .sort_by_key(|member| (*member == self.running.identity.member_id, !conditions.is_fit(*member, self.id)));
-        Ok(members)
+        let suitability =
+            |member| if member == me { Suitability::Unfit } else { conditions.suitability(member, self.id) };
+        Ok(rank_targets(members.into_iter().map(|member| (member, suitability(member))), true))
     }
 
     async fn send(&self, member: MemberId, call: pb::Call) -> Result<CallReply, Failure> {

@@ -1,8 +1,8 @@
-//! Applies [the rule for who serves a call](crate::keyspace::serving) to one replica.
+//! Applies [the rule for who serves a call](crate::condition::serving) to one replica.
 
 use super::LocalKeyspace;
-use crate::keyspace::Group;
-use crate::keyspace::serving::{Client, Contact, Demand, Need, Others, ReplicaState, Route, who_serves};
+use crate::condition::serving::{Client, Demand, Need, Others, ReplicaState, Route, who_serves};
+use crate::condition::{Contact, rank_targets};
 use quorate_core::MemberId;
 use std::pin::pin;
 use std::time::Duration;
@@ -21,9 +21,11 @@ impl Demand {
 impl LocalKeyspace {
     /// Who serves a call, according to the replica's present state.
     pub fn route(&self, demand: Demand, others: Others) -> Route {
-        let contact = self.group().contact(demand.requires_leader);
-        let state = if self.group().is_fit() { ReplicaState::Fit } else { ReplicaState::Unfit };
-        let route = who_serves(state, contact, demand, others);
+        let condition = self.group().condition();
+        // As in etcd, such a call fails as soon as an election begins.
+        let misses_leader = demand.requires_leader && !self.group().has_leader();
+        let contact = if misses_leader { condition.contact.max(Contact::Leaderless) } else { condition.contact };
+        let route = who_serves(condition.replica_state(), contact, demand, others);
         // A replica that is out of service keeps every call that it would keep otherwise, so most calls skip this check.
         if route != Route::Here && (self.check_running().is_err() || self.reject_on_learner().is_err()) {
             return who_serves(ReplicaState::OutOfService, contact, demand, others);
@@ -31,10 +33,10 @@ impl LocalKeyspace {
         route
     }
 
-    /// The contact of this member as a whole, for a call that has found no replica for `waited`.
-    pub fn contact_of_member(&self, waited: Duration) -> Contact {
-        let has_waited_long = waited >= Group::cut_off_after(self.running.config.election_timeout);
-        self.running.group.contact(false).max(if has_waited_long { Contact::CutOff } else { Contact::InTouch })
+    /// Who serves a call on a keyspace of which this member has no replica, and that has found none for `waited`.
+    pub fn route_without_replica(&self, demand: Demand, others: Others, waited: Duration) -> Route {
+        let of_call = Contact::after(waited, self.running.config.election_timeout);
+        who_serves(ReplicaState::Absent, self.running.group.condition().contact.max(of_call), demand, others)
     }
 
     /// The need of a renewal that waits at this replica.
@@ -94,13 +96,19 @@ impl LocalKeyspace {
         members
     }
 
+    /// Those of [`Self::other_replicas`] to which a call can be forwarded.
+    pub fn reachable_replicas(&self) -> Vec<MemberId> {
+        let others = self.other_replicas().into_iter();
+        rank_targets(others.map(|member| (member, self.group().suitability_of(member))), false)
+    }
+
     /// All calls that wait at this replica share one question to the others.
     async fn is_served_elsewhere(&self) -> bool {
-        let mut answer = self.group().outage.served_elsewhere.lock().await;
+        let mut answer = self.group().latest_condition.served_elsewhere.lock().await;
         if let Some((_, is_served)) = answer.filter(|(at, _)| at.elapsed() < self.answer_time()) {
             return is_served;
         }
-        let is_served = self.forwarding().prefer_one_that_serves(self.other_replicas()).await;
+        let is_served = self.forwarding().prefer_one_that_serves(self.reachable_replicas()).await;
         *answer = Some((Instant::now(), is_served));
         is_served
     }

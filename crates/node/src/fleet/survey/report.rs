@@ -53,7 +53,7 @@ impl ReplicaReporter {
         }));
         let cluster = self.replicas.cluster();
         let Peers { stop_notice, conditions, .. } = &**cluster.peers();
-        let is_demoted = conditions.verdict().is_some() || conditions.is_demoted(cluster.state.member);
+        let is_demoted = conditions.verdict().is_some() || conditions.is_demoted();
         Ok(MemberReport {
             zone: self.storage.config.options.zone.clone().unwrap_or_default(),
             replicas,

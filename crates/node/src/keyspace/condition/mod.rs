@@ -1,55 +1,100 @@
-//! Puts a replica's [`Condition`] together, from its member's, its storage's and its progress.
+//! Puts a replica's [`Condition`] together, from its member's, its storage's, its progress and its contact with a leader.
 //!
-//! An unfit replica forwards its calls, gives up the leadership and lets the others win elections. It still votes, and
-//! replicates for as long as it can.
+//! The [`Monitor`](crate::fleet::Monitor) has it checked, and everything else only reads the result. An unfit replica
+//! forwards its calls, gives up the leadership and lets the others win elections. It still votes, and replicates for as
+//! long as it can.
 
+mod outage;
 mod storage;
 
 pub(super) use storage::StorageCheck;
 pub(crate) use storage::check_storage;
 
 use super::Group;
-use crate::condition::{Condition, Fault};
+use crate::condition::{Condition, Contact, Fault, Suitability};
+use crate::raft::Role;
+use outage::Outage;
+use parking_lot::Mutex;
 use quorate_core::MemberId;
+use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
+
+/// The result of a replica's latest check.
+#[derive(Default)]
+pub(crate) struct LatestCondition {
+    check: Mutex<(Condition, Outage)>,
+    /// Notified at each check that finds the replica [in trouble](Condition::is_in_trouble).
+    trouble: Notify,
+    /// When the other replicas were last asked whether one of them serves, and their answer. Held while they are asked.
+    pub(crate) served_elsewhere: tokio::sync::Mutex<Option<(Instant, bool)>>,
+}
+
+impl LatestCondition {
+    /// A new leader ends an outage without waiting for the next check.
+    pub(in crate::keyspace) fn get(&self, role: &watch::Receiver<Role>) -> Condition {
+        let (condition, outage) = *self.check.lock();
+        if condition.contact != Contact::InTouch && outage.is_ended_by(&role.borrow()) {
+            return Condition { contact: Contact::InTouch, ..condition };
+        }
+        condition
+    }
+}
 
 impl Group {
     pub(crate) fn condition(&self) -> Condition {
-        let (fault, is_recovering) = self.fault().unzip();
-        Condition {
-            fault,
-            is_recovering: is_recovering == Some(true),
+        self.latest_condition.get(&self.role)
+    }
+
+    /// Updates the condition, and wakes the waiting calls if the replica is in trouble. Call it
+    /// [`CHECKS_PER_ELECTION`](crate::condition::CHECKS_PER_ELECTION) times per election timeout.
+    pub(crate) fn check_condition(&self) -> Condition {
+        let is_out_of_service =
+            self.state.failure().is_some() || self.state.quarantine_reason().is_some() || self.raft.lineage.is_held();
+        let (_, outage) = *self.latest_condition.check.lock();
+        let mut condition = self.with_fault(Condition {
+            has_symptom: is_out_of_service || self.is_apply_waiting() || self.is_disk_full(),
             has_backlog: self.has_backlog(),
             is_stuck: self.is_stuck(),
             is_idle: self.raft.is_quiescent(),
             is_election_overdue: self.is_election_overdue(),
+            ..Condition::default()
+        });
+        let outage = self.next_outage(outage, condition);
+        condition.contact = Contact::after(outage.length, self.options.raft.election);
+        *self.latest_condition.check.lock() = (condition, outage);
+        if condition.is_in_trouble() {
+            self.latest_condition.trouble.notify_waiters();
         }
+        condition
     }
 
-    /// Whether this replica should execute its clients' calls itself.
-    pub(crate) fn is_fit(&self) -> bool {
-        self.fault().is_none()
+    /// Resolves at the next check that finds the replica [in trouble](Condition::is_in_trouble).
+    pub(crate) async fn wait_for_trouble(&self) {
+        self.latest_condition.trouble.notified().await;
     }
 
-    /// Whether another member's replica is fit, as last reported, and this member can reach it.
-    pub(crate) fn is_member_fit(&self, member: MemberId) -> bool {
-        self.peers.conditions.is_fit(member, self.state.keyspace_id)
+    /// How well another member's replica could serve or lead, by its last report and this member's link to it.
+    pub(crate) fn suitability_of(&self, member: MemberId) -> Suitability {
+        self.peers.conditions.suitability(member, self.state.keyspace_id)
     }
 
-    /// Whether this replica has a problem that the others on its member need not have, even if only briefly. It should
-    /// then be given no calls and no leadership.
-    pub(crate) fn has_own_problem(&self) -> bool {
-        let is_out_of_service =
-            self.state.failure().is_some() || self.state.quarantine_reason().is_some() || self.raft.lineage.is_held();
-        let is_behind = self.is_apply_waiting() || self.has_backlog();
-        is_out_of_service || is_behind || self.is_disk_full() || self.storage_fault().is_some()
+    /// Applies a new verdict on the storage before the next check, because a full disk must take no more writes.
+    fn update_fault(&self) {
+        let (condition, _) = &mut *self.latest_condition.check.lock();
+        *condition = self.with_fault(*condition);
     }
 
-    /// The fault, and whether the replica is recovering from it.
-    fn fault(&self) -> Option<(Fault, bool)> {
+    fn with_fault(&self, condition: Condition) -> Condition {
         if let Some(fault) = self.storage_fault() {
-            return Some((fault, false));
+            return Condition { fault: Some(fault), is_recovering: false, ..condition };
         }
-        let verdict = self.peers.conditions.verdict().filter(|_| !self.raft.is_sole_voter())?;
-        Some((verdict.fault, verdict.is_recovering))
+        let conditions = &self.peers.conditions;
+        let Some(verdict) = conditions.verdict().filter(|_| !self.raft.is_sole_voter()) else {
+            return Condition { fault: None, is_recovering: false, ..condition };
+        };
+        // The verdict is relative to the default keyspace's voters. This keyspace may have others.
+        let spares_keyspace =
+            verdict.fault == Fault::DropsLargePackets && !conditions.drops_large_packets_to(&self.raft.voters_in_log());
+        Condition { fault: Some(verdict.fault), is_recovering: verdict.is_recovering || spares_keyspace, ..condition }
     }
 }

@@ -141,6 +141,7 @@ impl Group {
     fn set_verdict(&self, verdict: Verdict) {
         let before = self.storage_fault();
         self.storage_check.verdict.send_replace(verdict);
+        self.update_fault();
         match (before, self.storage_fault()) {
             (None, Some(Fault::DiskFull)) => tracing::error!("out of disk space; forwarding calls to other replicas"),
             (None, Some(_)) => {

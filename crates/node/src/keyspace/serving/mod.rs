@@ -1,13 +1,11 @@
-//! Decides who serves a call: this replica, another one, or none. `docs/contributing/adr/2027-01-05-who-serves.md` gives
-//! the design.
+//! What the server and the embedded API need to route a call. `docs/contributing/adr/2027-01-05-who-serves.md` gives the
+//! design.
 //!
-//! [`who_serves`] is the only rule. The server and the embedded API ask it when a call arrives, and again while the call
-//! waits at a replica that is in trouble.
+//! They ask [one rule](crate::LocalKeyspace::route) when a call arrives, and again while the call waits at a replica that
+//! is in trouble.
 
 pub(crate) mod attempt;
-mod decision;
-mod outage;
 
+pub use super::tokens::Voucher;
+pub use crate::condition::serving::{Client, Demand, Need, Others, Refusal, Route};
 pub use attempt::Attempt;
-pub use decision::{Client, Contact, Demand, Need, Others, Refusal, ReplicaState, Route, who_serves};
-pub(crate) use outage::{Outage, SAMPLES_PER_ELECTION};

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use quorate_node::budget::{Budget, Charge, Use};
 use quorate_node::stages;
 use std::sync::Arc;
+use tokio::time::Instant;
 use tonic::{Code, Status};
 use tower::{ServiceExt, service_fn};
 
@@ -35,10 +36,14 @@ pub fn receive(inner: impl Handler<UnaryCall, Bytes>) -> impl Handler<Box<Call>,
             let mut tracker = CallTracker::start(&*shared, &mut call);
             // The reader holds the request's memory reservation until the call ends.
             let mut reader = call.reader();
+            let began = Instant::now();
             let message = match call.check_served() {
                 Ok(()) => reader.only().await,
                 Err(failure) => Err(failure),
             };
+            if let Some(stay) = &call.stay {
+                stay.attempt.exclude(began.elapsed());
+            }
             reader.take_body().drain_in_background(call.executor.as_ref());
             let message = message.and_then(|message| {
                 tracker.received(&message);

@@ -26,6 +26,7 @@ use quorate_core::MemberId;
 use quorate_node::Error;
 use quorate_node::budget::{Charge, Use};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -41,6 +42,8 @@ pub(super) struct Forward {
     message: Option<Bytes>,
     /// The stream. It also keeps a single message counted against the in-flight limit.
     requests: MessageReader,
+    /// How long the client took to send the only message.
+    pub upload_time: Duration,
 }
 
 /// A call that a member has accepted.
@@ -123,12 +126,14 @@ impl Forward {
         let mut requests =
             MessageReader::new(body, Encoding::of(&head.headers), payer.received(Use::Requests), bytes_max);
         let mut message = None;
+        let began = Instant::now();
         if method.kind() != Kind::Bidi {
             let only = requests.only().await;
             requests.take_body().drain_in_background(head.extensions.get());
             message = Some(framed(&only?)?);
         }
-        let call = Self { shared: Arc::clone(shared), budget, payer, method, head, message, requests };
+        let upload_time = began.elapsed();
+        let call = Self { shared: Arc::clone(shared), budget, payer, method, head, message, requests, upload_time };
         if method.class().policy().may_return_much {
             let waited = call.admission().wait_for_response_room().await;
             waited.inspect_err(|failure| shared.metrics.count_if_limited(failure))?;

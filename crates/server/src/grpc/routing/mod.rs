@@ -1,4 +1,5 @@
-//! Routes a call to its keyspace: to this member's replica or to another's, as [`who_serves`] decides.
+//! Routes a call to its keyspace: to this member's replica or to another's, as
+//! [one rule](quorate_node::LocalKeyspace::route) decides.
 //!
 //! INVARIANT(no-fallback): a call that selects a keyspace is executed in that keyspace or not at all.
 
@@ -25,10 +26,10 @@ use forward::Forward;
 use http::{HeaderName, HeaderValue, Request, Response};
 use origin::Hop;
 pub(super) use origin::Origin;
-use plan::refusal_status;
+use plan::{call_timeout, refusal_status};
 use quorate_core::MemberId;
 use quorate_endpoint::Backoff;
-use quorate_node::serving::{Demand, Others, Refusal, ReplicaState, Route, who_serves};
+use quorate_node::serving::{Demand, Others, Refusal, Route};
 use quorate_node::{DEFAULT_KEYSPACE, Error, KeyspaceError, Node};
 use std::sync::Arc;
 use std::time::Duration;
@@ -115,15 +116,12 @@ impl Location {
     fn route(&self, shared: &SharedState, plan: &Plan, demand: Demand, others: Others) -> Route {
         match self {
             Self::Here(system) => system.local().route(demand, others),
-            Self::Elsewhere(_) => {
-                let contact = shared.system.local().contact_of_member(plan.began.elapsed());
-                who_serves(ReplicaState::Absent, contact, demand, others)
-            }
+            Self::Elsewhere(_) => shared.system.local().route_without_replica(demand, others, plan.began.elapsed()),
         }
     }
 
     /// The other members with a replica, in the order in which they are tried.
-    fn others(&self, shared: &SharedState, keyspace: &str) -> Vec<MemberId> {
+    fn others(&self, shared: &SharedState, keyspace: &str, is_last_resort: bool) -> Vec<MemberId> {
         let mut members = match self {
             Self::Here(system) => system.local().other_replicas(),
             Self::Elsewhere(members) => members.clone(),
@@ -131,7 +129,7 @@ impl Location {
         // Different members start with different replicas, and each keeps to its choice.
         let first = shared.system.member_id().get().checked_rem(members.len() as u64).unwrap_or(0);
         members.rotate_left(first as usize);
-        shared.system.put_fit_replicas_first(keyspace, &mut members);
+        shared.system.rank_targets(keyspace, &mut members, is_last_resort);
         members
     }
 }
@@ -174,13 +172,14 @@ async fn search_audited(
 /// Follows the rule, until a member executes the call or it is refused.
 async fn search(
     shared: &Arc<SharedState>,
-    plan: Plan,
+    mut plan: Plan,
     origin: &Origin,
     request: Request<Source>,
 ) -> Result<Routed, Status> {
     let mut call = Forward::read(shared, plan.method, origin, request).await?;
+    plan.began += call.upload_time;
     let demand = plan.demand_of(call.message());
-    let deadline = plan.deadline(shared.system.config()).min(Instant::now() + REPLICA_TIMEOUT);
+    let deadline = (plan.began + call_timeout(shared.system.config())).min(Instant::now() + REPLICA_TIMEOUT);
     let mut backoff = Backoff::URGENT;
     let mut tried = Others::Untried;
     loop {
@@ -204,7 +203,7 @@ async fn search(
             (Route::Elsewhere | Route::LastResort, location) => {
                 let is_last_resort = route == Route::LastResort;
                 let replica = if let Location::Here(system) = &location { Some(system) } else { None };
-                for member in location.others(shared, &origin.keyspace) {
+                for member in location.others(shared, &origin.keyspace, is_last_resort) {
                     let hop = Hop::new(plan.began.elapsed(), is_last_resort, replica, call.headers());
                     if let Some(response) = call.send(member, origin, hop).await? {
                         return Ok(Routed::Responded(call.relay(response).await));

@@ -10,6 +10,7 @@ use http::HeaderMap;
 use prost::Message;
 use quorate_node::serving::{Client, Demand, Need, Others, Refusal};
 use quorate_node::{Config, Error};
+use std::time::Duration;
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -59,10 +60,17 @@ impl Plan {
         Demand { need: if needs_nothing { Need::Nothing } else { self.demand.need }, ..self.demand }
     }
 
-    /// When the call has waited for as long as a write may.
-    pub(super) fn deadline(&self, config: &Config) -> Instant {
-        self.began + config.write_timeout + 2 * config.election_timeout
+    /// Whether all stages of the call share one [`call_timeout`]. The operator chooses how long a password's hash takes.
+    pub(super) fn has_one_deadline(&self) -> bool {
+        let hashes_password =
+            matches!(self.method, Method::Authenticate | Method::UserAdd | Method::UserChangePassword);
+        !self.method.is_expected_to_wait() && !hashes_password
     }
+}
+
+/// How long a write may take.
+pub(super) fn call_timeout(config: &Config) -> Duration {
+    config.write_timeout + 2 * config.election_timeout
 }
 
 fn need_of(method: Method) -> Need {

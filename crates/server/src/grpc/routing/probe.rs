@@ -47,7 +47,7 @@ pub async fn probe(shared: &Arc<SharedState>, keyspace: &str, uri: &Uri, is_forw
                 *response.status_mut() = StatusCode::MISDIRECTED_REQUEST;
                 return Ok(Probed::Relayed(response));
             }
-            elsewhere @ Location::Elsewhere(_) => elsewhere.others(shared, keyspace),
+            elsewhere @ Location::Elsewhere(_) => elsewhere.others(shared, keyspace, true),
         };
         for member in members {
             let Some(response) = send(shared, member, keyspace, uri).await else { continue };

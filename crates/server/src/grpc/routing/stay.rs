@@ -3,7 +3,7 @@
 //! A call is [withdrawn](Attempt::withdraw) and routed again, which its client does not notice. A stream is ended with an
 //! error after which clients resume it.
 
-use super::plan::{Plan, refusal_status};
+use super::plan::{Plan, call_timeout, refusal_status};
 use super::tunnels;
 use crate::grpc::context::RequestContext;
 use crate::grpc::{SharedState, Source};
@@ -38,7 +38,7 @@ impl Stay {
             shared: Arc::clone(ctx.shared()),
             replica: ctx.system.local().clone(),
             plan,
-            attempt: Attempt::new((!plan.method.is_expected_to_wait()).then_some(plan.began)),
+            attempt: Attempt::new(plan.has_one_deadline().then_some(plan.began)),
         })
     }
 
@@ -49,8 +49,8 @@ impl Stay {
     /// The call is a write that has spent all of its time in queues.
     pub async fn withdrawn(stay: Option<&Self>, message: Option<&[u8]>) -> Result<(), Status> {
         let Some(Self { shared, replica, plan, attempt }) = stay else { return pending().await };
-        let has_deadline = plan.method.is_proposed() && !plan.method.is_expected_to_wait();
-        let deadline = plan.deadline(shared.system.config()) + DEADLINE_GRACE;
+        let has_deadline = plan.method.is_proposed() && plan.has_one_deadline();
+        let deadline = attempt.began().unwrap_or(plan.began) + call_timeout(shared.system.config()) + DEADLINE_GRACE;
         let outcome = loop {
             tokio::select! {
                 biased;
@@ -78,7 +78,8 @@ async fn reconsider(shared: &SharedState, replica: &LocalKeyspace, demand: Deman
     if route != Route::Elsewhere {
         return route;
     }
-    let tunnels = join_all(replica.other_replicas().into_iter().map(|member| tunnels::sender(shared, member))).await;
+    let tunnels =
+        join_all(replica.reachable_replicas().into_iter().map(|member| tunnels::sender(shared, member))).await;
     if tunnels.iter().any(Option::is_some) { route } else { replica.route(demand, Others::Declined) }
 }
 

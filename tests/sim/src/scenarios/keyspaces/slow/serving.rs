@@ -2,8 +2,9 @@
 
 use crate::clock::MachineClock;
 use crate::grpc::CLIENT_PORT;
-use crate::network::Network;
+use crate::network::{LinkFault, Network};
 use crate::scenarios::fleet::Fleet;
+use crate::scenarios::incompressible;
 use crate::scenarios::keyspaces::renewals::{NAMED, OUTSIDER, heal, roles, start, start_with};
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
@@ -15,6 +16,8 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::auth_client::AuthClient;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::watch_client::WatchClient;
+use quorate_proto::quorate_v1::SignOutRequest;
+use quorate_proto::quorate_v1::session_client::SessionClient;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -97,7 +100,12 @@ impl Caller {
 
     /// Gives the ID of the member that has executed it.
     fn put(&self, fleet: &Fleet) -> Outcome<u64> {
-        self.spawn(fleet, pb::PutRequest { key: "k".into(), ..Default::default() }, |channel, request| async move {
+        self.put_bytes(fleet, 0)
+    }
+
+    fn put_bytes(&self, fleet: &Fleet, bytes: usize) -> Outcome<u64> {
+        let put = pb::PutRequest { key: "k".into(), value: incompressible(bytes).into(), ..Default::default() };
+        self.spawn(fleet, put, |channel, request| async move {
             Ok(KvClient::new(channel).put(request).await?.into_inner().header.unwrap().member_id)
         })
     }
@@ -253,6 +261,32 @@ fn a_member_without_a_replica_avoids_one_that_has_lost_its_leader() {
 }
 
 #[test]
+fn a_member_whose_path_drops_large_packets_leaves_only_its_first_puts_in_doubt() {
+    for leads in [false, true] {
+        let mut fleet = start();
+        let (leader, follower) = roles(&mut fleet, DEFAULT_KEYSPACE);
+        let (sick, healthy) = if leads { (leader, follower) } else { (follower, leader) };
+        let [at_sick, at_healthy] =
+            [sick, healthy].map(|it| Caller::connect(&mut fleet, it, DEFAULT_KEYSPACE).with(GO));
+        for other in (0..=OUTSIDER).filter(|other| *other != sick) {
+            fleet.cluster.network.impair(sick, other, LinkFault::DropsLargePackets);
+        }
+        let mut puts = Vec::new();
+        for _ in 0..20 {
+            puts.push([&at_sick, &at_healthy].map(|caller| caller.put_bytes(&fleet, 2000)));
+            run_for_ms(&mut fleet, 250);
+        }
+        run_for_ms(&mut fleet, 2000);
+        for (number, [mut sick_put, healthy_put]) in puts.into_iter().enumerate() {
+            ended(healthy_put).unwrap();
+            if number >= 10 {
+                assert_eq!(sick_put.try_recv(), Ok(Err(SENT_AWAY.into())), "put {number}, leads: {leads}");
+            }
+        }
+    }
+}
+
+#[test]
 fn a_short_outage_of_a_follower_fails_no_put() {
     let mut fleet = start();
     let (_, follower) = roles(&mut fleet, DEFAULT_KEYSPACE);
@@ -288,6 +322,8 @@ fn a_follower_forwards_only_if_its_disk_is_slower_than_the_others() {
     let here = member_id(&fleet, follower);
     assert_eq!(puts.into_iter().map(ended).find(|put| *put != Ok(here)), None, "all disks are slow");
 
+    let [go_watch, other_watch] =
+        [caller.clone(), Caller::connect(&mut fleet, follower, DEFAULT_KEYSPACE)].map(|caller| caller.watch(&fleet));
     fleet.cluster.machines.iter().for_each(|machine| machine.set_sync_ms((1, 1)));
     fleet.cluster.machines[follower].set_sync_ms((3000, 3000));
     let _puts = write_for_five_seconds(&mut fleet);
@@ -295,10 +331,12 @@ fn a_follower_forwards_only_if_its_disk_is_slower_than_the_others() {
     run_for_ms(&mut fleet, 100);
     assert_ne!(ended(put).unwrap(), here);
     assert_eq!(roles(&mut fleet, DEFAULT_KEYSPACE).0, leader);
+    assert_eq!(ended(go_watch).unwrap().1, Error::Stopped.to_string());
+    assert!(other_watch.is_empty(), "its client might not resume it");
 }
 
 #[test]
-fn a_forwarded_token_works_although_it_has_expired_at_the_target() {
+fn a_forwarded_token_works_although_it_has_expired_at_the_target_but_not_after_a_sign_out() {
     let mut fleet = start_with(|config| config.auth_token_ttl = Duration::from_secs(4));
     let (leader, follower) = roles(&mut fleet, DEFAULT_KEYSPACE);
     let anonymous = Caller::connect(&mut fleet, follower, DEFAULT_KEYSPACE);
@@ -320,5 +358,10 @@ fn a_forwarded_token_works_although_it_has_expired_at_the_target() {
 
     cut_link(&fleet, leader, follower);
     run_for_ms(&mut fleet, 2000);
-    assert_ne!(finish(|fleet| caller.put(fleet), &mut fleet).unwrap(), member_id(&fleet, follower));
+    let target = finish(|fleet| caller.put(fleet), &mut fleet).unwrap();
+    assert_ne!(target, member_id(&fleet, follower));
+
+    let sign_out = |channel, request| async move { SessionClient::new(channel).sign_out(request).await.map(drop) };
+    finish(|fleet| caller.spawn(fleet, SignOutRequest {}, sign_out), &mut fleet).unwrap();
+    assert_eq!(finish(|fleet| caller.put(fleet), &mut fleet), Err(Rejection::InvalidAuthToken.to_string()));
 }

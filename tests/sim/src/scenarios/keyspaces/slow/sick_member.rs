@@ -5,6 +5,7 @@ use crate::network::{Link, LinkFault};
 use crate::scenarios::fleet::Fleet;
 use crate::scenarios::incompressible;
 use crate::scenarios::keyspaces::{new_fleet, settings};
+use quorate_core::{Op, Put, Txn};
 use quorate_node::{DEFAULT_KEYSPACE, KeyspaceSettings, Node};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -14,6 +15,10 @@ const NAMED: &str = "app";
 
 const fn seconds(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
+}
+
+fn put() -> Txn {
+    Txn::of(Op::Put(Put { key: "k".into(), ..Put::default() }))
 }
 
 /// Voters in zones of their own, and the keyspace under test.
@@ -201,6 +206,49 @@ fn a_killed_leader_is_replaced_without_an_election_timeout() {
 }
 
 #[test]
+fn a_leader_that_only_seems_to_be_killed_serves_no_stale_read() {
+    for keyspace in [DEFAULT_KEYSPACE, NAMED] {
+        let mut ward = Ward::start(3, keyspace);
+        let [former, other] = [ward.first, ward.others[0]].map(|machine| ward.replica(machine));
+        ward.impair(ward.first, LinkFault::RefusedPort);
+        // It must not learn of the election.
+        ward.others.iter().for_each(|to| ward.fleet.cluster.network.impair(*to, ward.first, LinkFault::BlockedPort));
+        ward.assert_replaced_within(Duration::from_millis(300));
+        ward.fleet.cluster.call(ward.others[0], |_| async move { other.local().execute(put()).await }).unwrap();
+        assert!(former.leads());
+        let read = ward.fleet.cluster.call(ward.first, |_| async move { former.local().catch_up().await });
+        assert!(read.is_err(), "{keyspace}");
+    }
+}
+
+#[test]
+fn a_slow_name_server_is_not_taken_for_lost_packets() {
+    let mut ward = Ward::start(3, DEFAULT_KEYSPACE);
+    let network = ward.fleet.cluster.network.clone();
+    for (from, to) in (0..3).flat_map(|from| (0..3).map(move |to| (from, to))) {
+        network.set_link(from, to, |link| link.set_up = seconds(8));
+    }
+    network.impair(ward.first, ward.others[0], LinkFault::DropsLargePackets);
+    ward.keep_writing(ward.first);
+    let term = ward.term();
+    ward.fleet.run_for(seconds(10));
+    assert_eq!(ward.term(), term);
+    assert!(ward.unfit().iter().all(|(machine, _)| *machine != ward.first));
+}
+
+#[test]
+fn a_disk_that_is_slow_again_and_again_causes_one_handover() {
+    let mut ward = Ward::start(3, DEFAULT_KEYSPACE);
+    let term = ward.term();
+    let writes = ward.keep_writing(ward.others[0]);
+    for sync_ms in [500, 1, 500, 1, 500, 1] {
+        ward.fleet.cluster.machines[ward.first].set_sync_ms((sync_ms, sync_ms));
+        ward.fleet.run_for(seconds(6));
+    }
+    assert_eq!((ward.term(), writes.failed.load(Ordering::Relaxed)), (term + 1, 0));
+}
+
+#[test]
 fn reset_connections_cause_no_election() {
     let mut ward = Ward::start(3, DEFAULT_KEYSPACE);
     ward.others.iter().for_each(|other| ward.fleet.cluster.network.reset(ward.first, *other));
@@ -251,4 +299,37 @@ fn slow_links_that_follow_the_leader_move_it_at_most_once_to_each_voter() {
         ward.fleet.run_for(seconds(8));
     }
     assert_eq!(ward.term(), term + 2);
+}
+
+mod nightly {
+    use super::*;
+
+    /// More than may hand over or campaign at once are led by each member.
+    const KEYSPACES: usize = 210;
+
+    #[test]
+    fn a_sick_member_gives_up_all_of_many_keyspaces() {
+        let mut ward = Ward::start(3, DEFAULT_KEYSPACE);
+        let names: Vec<_> = (0..KEYSPACES).map(|number| format!("k{number}")).collect();
+        for name in &names {
+            ward.fleet.create_keyspace(name, settings(3, ""));
+        }
+        ward.fleet.wait_healthy();
+        let count_led = |ward: &Ward, machines: &[usize]| {
+            let leads = |machine: usize, name: &str| {
+                ward.fleet.cluster.handles[machine].replica(name).is_some_and(|it| it.leads())
+            };
+            names.iter().filter(|name| machines.iter().any(|machine| leads(*machine, name.as_str()))).count()
+        };
+        assert!(count_led(&ward, &ward.others) < KEYSPACES);
+        ward.impair(ward.first, LinkFault::BlockedPort);
+        ward.fleet.run_for(seconds(8));
+        assert_eq!(count_led(&ward, &ward.others), KEYSPACES);
+
+        ward.repair(ward.first);
+        ward.fleet.run_for(seconds(6));
+        ward.fleet.cluster.machines[ward.others[0]].kill();
+        ward.fleet.cluster.run_for(Duration::from_millis(800));
+        assert_eq!(count_led(&ward, &[ward.first, ward.others[1]]), KEYSPACES, "without an election timeout");
+    }
 }

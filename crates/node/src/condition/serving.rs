@@ -1,30 +1,21 @@
 //! The pure rule for who serves a call. In this order: this replica if it is fit; a fit replica, in one hop; this replica
 //! if it can serve at all; nobody, and then the client is told in a way that makes it try another member.
 
+use super::Contact;
+
 /// This member's replica of the call's keyspace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ReplicaState {
+pub(crate) enum ReplicaState {
     /// Its disks and links keep up with those of the others.
     Fit,
-    /// It is slower than the others, or its disk is full or hangs.
+    /// It works, but is much slower than the others.
+    Slow,
+    /// Its disk is full or hangs, or its links are broken.
     Unfit,
     /// It rejects calls with a reason that its clients must see: it is a learner, or is held, quarantined or stopped.
     OutOfService,
     /// The member has none that serves.
     Absent,
-}
-
-/// For how long a replica has been unable to complete an exchange with a leader, or to get the committed entries.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Contact {
-    /// It has a leader.
-    InTouch,
-    /// It has none, for no longer than an election takes.
-    Leaderless,
-    /// For 1.5 election timeouts.
-    CutOff,
-    /// For three election timeouts, after which etcd ends the streams that require a leader.
-    Lost,
 }
 
 /// What a call needs from a replica.
@@ -109,16 +100,22 @@ pub enum Refusal {
 }
 
 /// Decides who serves a call. For an absent replica, `contact` is that of the member as a whole.
-pub fn who_serves(replica: ReplicaState, contact: Contact, demand: Demand, others: Others) -> Route {
+pub(crate) fn who_serves(replica: ReplicaState, contact: Contact, demand: Demand, others: Others) -> Route {
     let is_cut_off = contact >= Contact::CutOff;
     // A call that is already waiting outlasts an election.
     let misses_leader = contact == Contact::Leaderless && demand.requires_leader && !demand.is_accepted;
     let is_blocked = misses_leader || is_cut_off && (demand.need != Need::Nothing || demand.requires_leader);
     let is_overdue = matches!(demand.need, Need::Renewal { is_overdue: true, .. });
+    // Many clients do not resume a stream, and would rather have late events than none.
+    let keeps_stream = demand.is_accepted && demand.need == Need::Stream && demand.client == Client::Other;
+    let can_be_sent_away = is_cut_off && demand.client == Client::Go;
     match (replica, others) {
         (ReplicaState::Fit, _) if !is_blocked && !is_overdue => Route::Here,
-        (ReplicaState::Fit | ReplicaState::Unfit | ReplicaState::Absent, Others::Untried) => Route::Elsewhere,
-        (ReplicaState::Fit | ReplicaState::Unfit, Others::Declined | Others::Exhausted) => {
+        (ReplicaState::Slow, _) if !is_blocked && keeps_stream => Route::Here,
+        (ReplicaState::Fit | ReplicaState::Slow | ReplicaState::Unfit | ReplicaState::Absent, Others::Untried) => {
+            Route::Elsewhere
+        }
+        (ReplicaState::Fit | ReplicaState::Slow | ReplicaState::Unfit, Others::Declined | Others::Exhausted) => {
             if is_blocked {
                 without_a_leader(contact, demand)
             } else {
@@ -132,9 +129,15 @@ pub fn who_serves(replica: ReplicaState, contact: Contact, demand: Demand, other
                 Route::Here
             }
         }
+        // The last resort includes links that are known to be broken, on which a write would be left in doubt.
+        (ReplicaState::Absent, Others::Declined)
+            if can_be_sent_away && demand.need == Need::Quorum && !demand.requires_leader =>
+        {
+            Route::Refuse(Refusal::SendAway)
+        }
         (ReplicaState::Absent, Others::Declined) => Route::LastResort,
         (ReplicaState::Absent, Others::Exhausted) => {
-            if is_cut_off && demand.client == Client::Go {
+            if can_be_sent_away {
                 Route::Refuse(Refusal::SendAway)
             } else {
                 Route::Wait
@@ -170,7 +173,7 @@ mod tests {
     use super::Contact::{CutOff, InTouch, Leaderless, Lost};
     use super::Need::{Login, Nothing, Quorum, Stream};
     use super::Others::{Declined, Exhausted, Untried};
-    use super::ReplicaState::{Absent, Fit, OutOfService, Unfit};
+    use super::ReplicaState::{Absent, Fit, OutOfService, Slow, Unfit};
     use super::Route::{Elsewhere, Here, LastResort, Wait};
     use super::*;
 
@@ -202,10 +205,16 @@ mod tests {
             (Fit, Leaderless, new(Go, Quorum), Untried, Here),
             (Fit, Leaderless, accepted(hasleader(Other, Quorum)), Untried, Here),
             (Fit, Lost, new(Go, Nothing), Untried, Here),
+            (Slow, InTouch, accepted(new(Other, Stream)), Untried, Here),
             // 2. A fit replica.
             (Unfit, InTouch, new(Other, Quorum), Untried, Elsewhere),
             (Unfit, InTouch, new(Other, Nothing), Untried, Elsewhere),
             (Unfit, InTouch, accepted(new(Embedded, Stream)), Untried, Elsewhere),
+            (Unfit, InTouch, accepted(new(Other, Stream)), Untried, Elsewhere),
+            (Slow, InTouch, new(Other, Stream), Untried, Elsewhere),
+            (Slow, InTouch, accepted(new(Other, Quorum)), Untried, Elsewhere),
+            (Slow, InTouch, accepted(new(Go, Stream)), Untried, Elsewhere),
+            (Slow, CutOff, accepted(new(Other, Stream)), Untried, Elsewhere),
             (Fit, CutOff, new(Go, Quorum), Untried, Elsewhere),
             (Fit, Leaderless, hasleader(Other, Quorum), Untried, Elsewhere),
             (Fit, InTouch, accepted(new(Other, OVERDUE_RENEWAL)), Untried, Elsewhere),
@@ -215,6 +224,7 @@ mod tests {
             (Unfit, Lost, new(Go, Nothing), Declined, Here),
             (Fit, InTouch, accepted(new(Go, OVERDUE_RENEWAL)), Declined, Here),
             (Absent, InTouch, new(Go, Quorum), Declined, LastResort),
+            (Absent, Lost, new(Go, Nothing), Declined, LastResort),
             // 4. etcd's Go client is sent away.
             (Fit, CutOff, new(Go, Quorum), Declined, SEND_AWAY),
             (Unfit, Lost, accepted(new(Go, Quorum)), Declined, SEND_AWAY),
@@ -228,7 +238,8 @@ mod tests {
             (Fit, CutOff, accepted(hasleader(Go, RENEWAL)), Declined, SEND_AWAY),
             (Fit, Lost, accepted(hasleader(Go, Stream)), Declined, NO_LEADER),
             (Absent, InTouch, new(Go, Quorum), Exhausted, Wait),
-            (Absent, CutOff, new(Go, Quorum), Exhausted, SEND_AWAY),
+            (Absent, CutOff, new(Go, Quorum), Declined, SEND_AWAY),
+            (Absent, CutOff, new(Go, Stream), Exhausted, SEND_AWAY),
             // Other clients are served as by etcd, but a renewal fails in time for another member.
             (Fit, Lost, new(Other, Quorum), Declined, Here),
             (Fit, Lost, accepted(new(Other, Stream)), Declined, Here),
