@@ -6,7 +6,6 @@
 use parking_lot::Mutex;
 use quorate_core::AuthState;
 use quorate_core::auth::TokenId;
-use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -17,12 +16,13 @@ use std::time::Duration;
 const SLIDE_STEP: Duration = Duration::from_secs(1);
 
 /// A member's word for a token that it accepts, for the member to which it forwards the token's call.
-#[derive(Serialize, Deserialize)]
 pub struct Voucher {
-    pub(crate) user: String,
-    /// These two tell whether the sender may have missed a change that ends the token.
-    pub(crate) auth_revision: u64,
-    pub(crate) applied_index: u64,
+    /// The token's user.
+    pub user: String,
+    /// Tells whether the sender has missed a change of the users.
+    pub auth_revision: u64,
+    /// Tells whether it may have missed a sign-out.
+    pub applied_index: u64,
 }
 
 /// The tokens known to this member.

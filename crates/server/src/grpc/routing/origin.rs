@@ -43,14 +43,15 @@ pub(in crate::grpc) struct Hop {
     waited_ms: u64,
     /// Whether no fit replica has taken the call, so that an unfit one should.
     pub is_last_resort: bool,
-    /// Set if the sender's replica accepts the call's simple token.
-    voucher: Option<Voucher>,
+    /// The fields of a [`Voucher`], if the sender's replica accepts the call's simple token.
+    voucher: Option<(String, u64, u64)>,
 }
 
 impl Hop {
     /// `replica` is this member's, if it has one.
     pub(super) fn new(waited: Duration, is_last_resort: bool, replica: Option<&Node>, headers: &HeaderMap) -> Self {
         let voucher = replica.and_then(|replica| replica.vouch_for_token(&simple_token_id(headers)?));
+        let voucher = voucher.map(|voucher| (voucher.user, voucher.auth_revision, voucher.applied_index));
         Self { waited_ms: waited.as_millis() as u64, is_last_resort, voucher }
     }
 
@@ -61,10 +62,10 @@ impl Hop {
 
     /// Each member lets a token expire by itself, and the client may have used this one only at the sender.
     pub(super) fn revive_token(&self, replica: &Node, headers: &HeaderMap) {
-        if let Some(voucher) = &self.voucher
+        if let Some((user, auth_revision, applied_index)) = self.voucher.clone()
             && let Some(token) = simple_token_id(headers)
         {
-            replica.revive_token(token, voucher);
+            replica.revive_token(token, &Voucher { user, auth_revision, applied_index });
         }
     }
 }
