@@ -109,11 +109,6 @@ impl WatchHub {
         state.close_streams();
     }
 
-    /// Closes the streams that are open now.
-    pub(crate) fn close_open_streams(&self) {
-        self.shared.state.lock().close_streams();
-    }
-
     /// While suspended, the hub behaves as if it were closed.
     pub(crate) fn set_suspended(&self, is_suspended: bool) {
         let mut state = self.shared.state.lock();
