@@ -362,6 +362,6 @@ fn a_forwarded_token_works_although_it_has_expired_at_the_target_but_not_after_a
     assert_ne!(target, member_id(&fleet, follower));
 
     let sign_out = |channel, request| async move { SessionClient::new(channel).sign_out(request).await.map(drop) };
-    finish(|fleet| caller.spawn(fleet, SignOutRequest {}, sign_out), &mut fleet).unwrap();
+    finish(|fleet| caller.spawn(fleet, SignOutRequest::default(), sign_out), &mut fleet).unwrap();
     assert_eq!(finish(|fleet| caller.put(fleet), &mut fleet), Err(Rejection::InvalidAuthToken.to_string()));
 }
