@@ -284,6 +284,14 @@ fn observe_member(member: &Member, best: &Probe, probes: &[Probe], failure: Opti
         observed.committed_index = status.raft_index;
         observed.applied_index = status.raft_applied_index;
         observed.errors = without_alarms(&status.errors);
+        // Only its own entry says why its peers cannot reach it.
+        let own = direct.and_then(|probe| probe.peers.iter().find(|peer| peer.id == member.id));
+        observed.errors.extend(
+            own.iter()
+                .flat_map(|own| &own.errors)
+                .filter(|error| error.starts_with(quorate_proto::state::UNFIT))
+                .cloned(),
+        );
         if let Some(peer) = as_peer.filter(|_| observed.errors.is_empty()) {
             observed.errors.push(format!("it answers clients but not its peers: {}", peer.errors.join(", ")));
         }

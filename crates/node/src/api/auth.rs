@@ -3,7 +3,6 @@
 use crate::api::{Node, WithHeader};
 use crate::cluster::health;
 use crate::common::error::Error;
-use crate::keyspace::serving::Voucher;
 use crate::keyspace::{Written, auth_cost};
 use quorate_core::auth::TokenId;
 use quorate_core::{AuthCommand, AuthState, Caller, Command, KeyRange, LogIndex, Rejection};
@@ -106,29 +105,27 @@ impl Node {
         Ok(Caller::User { name: user, auth_revision: auth.revision() })
     }
 
-    /// Vouches for a token that is valid here, to the member to which its call is forwarded. This counts as a use.
+    /// The user of a token that is valid here, and the auth revision, for the member to which a call is forwarded. This
+    /// counts as a use of the token.
     #[doc(hidden)]
-    pub fn vouch_for_token(&self, token: &TokenId) -> Option<Voucher> {
+    pub fn vouch_for_token(&self, token: &TokenId) -> Option<(String, u64)> {
         let state = &self.group().state;
-        let applied_index = state.applied().index;
         let auth = self.auth();
-        let user = state.tokens.user(state.now(), token, &auth)?.to_string();
-        Some(Voucher { user, auth_revision: auth.revision(), applied_index })
+        Some((state.tokens.user(state.now(), token, &auth)?.to_string(), auth.revision()))
     }
 
     /// Registers a token again that has expired here while its client used it on the member that
-    /// [vouches](Self::vouch_for_token) for it. That member may have missed a change of the users, or a sign-out.
+    /// [vouches](Self::vouch_for_token) for it. That member may be stale, so its auth revision must be this one's.
     #[doc(hidden)]
-    pub fn revive_token(&self, token: TokenId, voucher: &Voucher) {
+    pub fn revive_token(&self, token: TokenId, user: &str, auth_revision: u64) {
         let state = &self.group().state;
         let auth = self.auth();
-        if let Some(record) = auth.users().get(voucher.user.as_str())
+        if let Some(record) = auth.users().get(user)
             && auth.enabled()
-            && auth.revision() == voucher.auth_revision
+            && auth.revision() == auth_revision
             && state.tokens.user(state.now(), &token, &auth).is_none()
-            && !state.tokens.may_be_revoked_after(&token, voucher.applied_index)
         {
-            state.tokens.assign(state.now(), token, &voucher.user, record.credentials_revision);
+            state.tokens.assign(state.now(), token, user, record.credentials_revision);
         }
     }
 

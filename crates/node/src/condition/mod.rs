@@ -75,17 +75,13 @@ impl Contact {
     pub fn after(outage: Duration, election: Duration) -> Self {
         if outage >= election * LOST_ELECTIONS {
             Self::Lost
-        } else if outage >= Self::cut_off_after(election) {
+        } else if outage >= election * CUT_OFF_PERCENT / 100 {
             Self::CutOff
         } else if outage >= election {
             Self::Leaderless
         } else {
             Self::InTouch
         }
-    }
-
-    pub fn cut_off_after(election: Duration) -> Duration {
-        election * CUT_OFF_PERCENT / 100
     }
 }
 
@@ -126,8 +122,10 @@ impl Condition {
     pub fn replica_state(self) -> ReplicaState {
         match self.fault {
             None => ReplicaState::Fit,
-            Some(Fault::SlowDisk | Fault::SlowLinks) if !self.is_stuck => ReplicaState::Slow,
-            Some(_) => ReplicaState::Unfit,
+            Some(Fault::SlowDisk | Fault::SlowLinks) => ReplicaState::Slow,
+            Some(Fault::DiskFull | Fault::NotApplying | Fault::DropsLargePackets | Fault::Disconnected) => {
+                ReplicaState::Unfit
+            }
         }
     }
 

@@ -35,7 +35,7 @@ fn serving_leading_and_succeeding_follow_from_one_condition() {
         (Condition { is_idle: true, ..unfit(Fault::DiskFull) }, [Elsewhere; 2], hand_over(1, Demoted), false, true),
         (unfit(Fault::NotApplying), [Elsewhere; 2], hand_over(1, Demoted), false, true),
         (slow, [Elsewhere, Here], hand_over(5, Demoted), false, true),
-        (Condition { is_stuck: true, ..slow }, [Elsewhere; 2], hand_over(5, Demoted), false, true),
+        (Condition { is_stuck: true, ..slow }, [Elsewhere, Here], hand_over(5, Demoted), false, true),
         (Condition { is_idle: true, ..slow }, [Elsewhere, Here], Keep, false, true),
         (Condition { is_recovering: true, ..slow }, [Elsewhere, Here], Keep, false, true),
         (unfit(Fault::SlowLinks), [Elsewhere, Here], hand_over(1, Fit), false, true),
@@ -188,7 +188,11 @@ fn a_member_is_disconnected_only_if_the_others_are_not() {
 #[test]
 fn links_are_slow_only_if_they_have_become_so_and_the_others_have_not() {
     let three = || Reports::healthy(3);
-    let always_distant = |link: &mut LinkCondition| (link.slow_micros, link.usual_micros) = (200 * MS, 190 * MS);
+    let always_distant = |link: &mut LinkCondition| {
+        link.slow_micros = 200 * MS;
+        link.fastest_micros = 190 * MS;
+        link.usual_micros = 190 * MS;
+    };
     let far_away = three().links(1, &[2, 3], always_distant).links(2, &[1], always_distant);
     let unreported = |report: &mut MemberCondition| report.links.clear();
     // Whether they are slow outside a leader zone, and inside one.

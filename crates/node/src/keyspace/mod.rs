@@ -65,7 +65,7 @@ use quorate_wal::GroupLog;
 use quota::Space;
 use read_index::ReadIndex;
 use replay::ReplayWriteBack;
-use serving::{Attempt, attempt};
+use serving::{Attempt, SharedQuestion, attempt};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -116,7 +116,9 @@ pub(crate) struct Group {
     forwarded: mpsc::Sender<Forwarded>,
     reads: ReadIndex,
     lease_forwarder: LeaseForwarder,
-    pub(crate) latest_condition: Arc<LatestCondition>,
+    latest_condition: Arc<LatestCondition>,
+    /// Whether another replica serves.
+    pub(crate) served_elsewhere: SharedQuestion,
     pub(crate) space: Space,
     pub(crate) log: GroupLog,
     pub(crate) archive_hold: ArchiveHold,
@@ -154,7 +156,6 @@ impl Group {
         let applied = last_of(store.applied()).unwrap_or_default();
         let replay = env.clone();
         let tokens = Tokens::new(options.token_ttl, options.tokens_max);
-        tokens.miss_revocations_through(applied.index);
         let slow_apply = options.slow_apply;
         let state = GroupState::new(
             group,
@@ -207,6 +208,7 @@ impl Group {
             reads,
             lease_forwarder,
             latest_condition,
+            served_elsewhere: SharedQuestion::default(),
             space,
             log,
             archive_hold: ArchiveHold::default(),

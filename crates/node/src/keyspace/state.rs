@@ -583,7 +583,6 @@ impl ApplyHooks for GroupState {
             tracing::info!("this member now stores the default keyspace");
         }
         // The snapshot may have skipped entries that invalidated tokens, so clients must authenticate again.
-        self.tokens.miss_revocations_through(log_id.index);
         self.tokens.clear();
         self.auth_changes.send_replace(());
         self.record_applied(log_id);

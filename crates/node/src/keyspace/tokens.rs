@@ -15,16 +15,6 @@ use std::time::Duration;
 /// The minimum interval between deadline extensions, so that most uses do not modify the table.
 const SLIDE_STEP: Duration = Duration::from_secs(1);
 
-/// A member's word for a token that it accepts, for the member to which it forwards the token's call.
-pub struct Voucher {
-    /// The token's user.
-    pub user: String,
-    /// Tells whether the sender has missed a change of the users.
-    pub auth_revision: u64,
-    /// Tells whether it may have missed a sign-out.
-    pub applied_index: u64,
-}
-
 /// The tokens known to this member.
 pub(crate) struct Tokens {
     ttl: Duration,
@@ -47,8 +37,6 @@ struct Table {
 struct Revoked {
     ids: HashSet<TokenId>,
     oldest_first: VecDeque<TokenId>,
-    /// Revocations up to this log index may be missing, because the replica has started from a later state.
-    missed_through: u64,
 }
 
 struct Token {
@@ -121,16 +109,6 @@ impl Tokens {
 
     pub(crate) fn is_revoked(&self, id: &TokenId) -> bool {
         self.revoked.lock().ids.contains(id)
-    }
-
-    pub(super) fn miss_revocations_through(&self, index: u64) {
-        self.revoked.lock().missed_through = index;
-    }
-
-    /// Whether a token may have been revoked after the entry at `index`.
-    pub(crate) fn may_be_revoked_after(&self, id: &TokenId, index: u64) -> bool {
-        let revoked = self.revoked.lock();
-        revoked.ids.contains(id) || index < revoked.missed_through
     }
 
     /// Grows whenever [`is_revoked`](Self::is_revoked) becomes true for a token.
@@ -260,15 +238,5 @@ mod tests {
         // Removing expired tokens frees capacity without an eviction.
         tokens.assign(seconds(400), ids[1], "ann", 2);
         assert_eq!((tokens.len(), tokens.evicted()), (1, 1));
-    }
-
-    #[test]
-    fn a_member_that_may_have_missed_a_sign_out_cannot_vouch_for_its_token() {
-        let tokens = Tokens::new(Duration::from_secs(300), 2);
-        let [revoked, unknown] = [1, 2].map(|n| TokenId([n; 32]));
-        tokens.miss_revocations_through(10);
-        tokens.revoke(revoked);
-        assert!(tokens.may_be_revoked_after(&revoked, 20));
-        assert_eq!([9, 10].map(|index| tokens.may_be_revoked_after(&unknown, index)), [true, false]);
     }
 }

@@ -104,13 +104,12 @@ impl LocalKeyspace {
 
     /// All calls that wait at this replica share one question to the others.
     async fn is_served_elsewhere(&self) -> bool {
-        let mut answer = self.group().latest_condition.served_elsewhere.lock().await;
-        if let Some((_, is_served)) = answer.filter(|(at, _)| at.elapsed() < self.answer_time()) {
-            return is_served;
-        }
-        let is_served = self.forwarding().prefer_one_that_serves(self.reachable_replicas()).await;
-        *answer = Some((Instant::now(), is_served));
-        is_served
+        let ask = || {
+            let keyspace = self.forwarding();
+            let replicas = self.reachable_replicas();
+            async move { keyspace.prefer_one_that_serves(replicas).await }
+        };
+        self.group().served_elsewhere.answer(self.answer_time(), ask).await
     }
 
     fn answer_time(&self) -> Duration {

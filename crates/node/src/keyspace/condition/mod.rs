@@ -17,7 +17,6 @@ use outage::Outage;
 use parking_lot::Mutex;
 use quorate_core::MemberId;
 use tokio::sync::{Notify, watch};
-use tokio::time::Instant;
 
 /// The result of a replica's latest check.
 #[derive(Default)]
@@ -25,15 +24,13 @@ pub(crate) struct LatestCondition {
     check: Mutex<(Condition, Outage)>,
     /// Notified at each check that finds the replica [in trouble](Condition::is_in_trouble).
     trouble: Notify,
-    /// When the other replicas were last asked whether one of them serves, and their answer. Held while they are asked.
-    pub(crate) served_elsewhere: tokio::sync::Mutex<Option<(Instant, bool)>>,
 }
 
 impl LatestCondition {
-    /// A new leader ends an outage without waiting for the next check.
+    /// A new leader ends an outage without waiting for the next check, if its entries can arrive.
     pub(in crate::keyspace) fn get(&self, role: &watch::Receiver<Role>) -> Condition {
         let (condition, outage) = *self.check.lock();
-        if condition.contact != Contact::InTouch && outage.is_ended_by(&role.borrow()) {
+        if condition.contact != Contact::InTouch && !condition.loses_entries() && outage.is_ended_by(&role.borrow()) {
             return Condition { contact: Contact::InTouch, ..condition };
         }
         condition
@@ -59,8 +56,12 @@ impl Group {
             is_election_overdue: self.is_election_overdue(),
             ..Condition::default()
         });
-        let outage = self.next_outage(outage, condition);
+        let outage = self.next_outage(outage);
         condition.contact = Contact::after(outage.length, self.options.raft.election);
+        if condition.loses_entries() {
+            // Finding the fault has taken that long.
+            condition.contact = condition.contact.max(Contact::CutOff);
+        }
         *self.latest_condition.check.lock() = (condition, outage);
         if condition.is_in_trouble() {
             self.latest_condition.trouble.notify_waiters();

@@ -3,7 +3,7 @@
 //! Heartbeats alone do not count as contact: the replica must also reach the leader, and get the entries that it knows to
 //! be committed. A slow disk is no outage, because nothing here waits for one.
 
-use crate::condition::{CHECKS_PER_ELECTION, Condition, Contact};
+use crate::condition::CHECKS_PER_ELECTION;
 use crate::keyspace::Group;
 use crate::raft::Role;
 use quorate_core::{MemberId, Term};
@@ -29,7 +29,7 @@ impl Outage {
 }
 
 impl Group {
-    pub(super) fn next_outage(&self, previous: Outage, condition: Condition) -> Outage {
+    pub(super) fn next_outage(&self, previous: Outage) -> Outage {
         let election = self.options.raft.election;
         let role = self.role();
         let last_index = self.raft.last_index();
@@ -45,10 +45,6 @@ impl Group {
                 // Another connection than the probes' may still work.
                 length = length.max(self.peers.since_response(leader).unwrap_or(continued));
             }
-        }
-        if condition.loses_entries() {
-            // Finding the fault has taken that long.
-            length = length.max(continued).max(Contact::cut_off_after(election));
         }
         // A process that was paused gets until the next check to read the messages that wait for it.
         Outage { length: length.min(before + election), leadership: leadership(&role), last_index }

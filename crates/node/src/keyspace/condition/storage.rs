@@ -3,7 +3,7 @@
 //! That depends on the other replicas being better off. Disks that fill together therefore raise the NOSPACE alarm, and
 //! a large delete that stalls every replica changes nothing. An unfit replica raises no alarm.
 
-use crate::condition::Fault;
+use crate::condition::{Contact, Fault};
 use crate::keyspace::Group;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -114,7 +114,10 @@ impl Group {
         }
         // Clients return only once the replica has caught up.
         let is_catching_up = self.storage_fault().is_some() && self.has_backlog();
-        (self.is_apply_waiting() || is_catching_up).then_some(Fault::NotApplying)
+        // Entries that do not arrive say nothing about the disk.
+        let lacks_entries =
+            self.condition().contact != Contact::InTouch && self.state.applied().index >= self.raft.commit_index();
+        (self.is_apply_waiting() && !lacks_entries || is_catching_up).then_some(Fault::NotApplying)
     }
 
     /// A full replica will soon acknowledge no entries, so the others must be a majority.

@@ -5,7 +5,8 @@
 //! is in trouble.
 
 pub(crate) mod attempt;
+mod question;
 
-pub use super::tokens::Voucher;
 pub use crate::condition::serving::{Client, Demand, Need, Others, Refusal, Route};
 pub use attempt::Attempt;
+pub(crate) use question::SharedQuestion;

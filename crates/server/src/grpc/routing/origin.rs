@@ -8,7 +8,6 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use http::uri::Authority;
 use http::{HeaderMap, HeaderName, HeaderValue, Request};
-use quorate_node::serving::Voucher;
 use quorate_node::{DEFAULT_KEYSPACE, Node, check_keyspace_name};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
@@ -43,16 +42,15 @@ pub(in crate::grpc) struct Hop {
     waited_ms: u64,
     /// Whether no fit replica has taken the call, so that an unfit one should.
     pub is_last_resort: bool,
-    /// The fields of a [`Voucher`], if the sender's replica accepts the call's simple token.
-    voucher: Option<(String, u64, u64)>,
+    /// The user of the call's simple token, and the auth revision, if the sender's replica accepts the token.
+    token_user: Option<(String, u64)>,
 }
 
 impl Hop {
     /// `replica` is this member's, if it has one.
     pub(super) fn new(waited: Duration, is_last_resort: bool, replica: Option<&Node>, headers: &HeaderMap) -> Self {
-        let voucher = replica.and_then(|replica| replica.vouch_for_token(&simple_token_id(headers)?));
-        let voucher = voucher.map(|voucher| (voucher.user, voucher.auth_revision, voucher.applied_index));
-        Self { waited_ms: waited.as_millis() as u64, is_last_resort, voucher }
+        let token_user = replica.and_then(|replica| replica.vouch_for_token(&simple_token_id(headers)?));
+        Self { waited_ms: waited.as_millis() as u64, is_last_resort, token_user }
     }
 
     /// How much of the call's time has passed at the sender.
@@ -62,10 +60,10 @@ impl Hop {
 
     /// Each member lets a token expire by itself, and the client may have used this one only at the sender.
     pub(super) fn revive_token(&self, replica: &Node, headers: &HeaderMap) {
-        if let Some((user, auth_revision, applied_index)) = self.voucher.clone()
+        if let Some((user, auth_revision)) = &self.token_user
             && let Some(token) = simple_token_id(headers)
         {
-            replica.revive_token(token, &Voucher { user, auth_revision, applied_index });
+            replica.revive_token(token, user, *auth_revision);
         }
     }
 }

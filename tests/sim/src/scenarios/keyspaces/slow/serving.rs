@@ -322,8 +322,6 @@ fn a_follower_forwards_only_if_its_disk_is_slower_than_the_others() {
     let here = member_id(&fleet, follower);
     assert_eq!(puts.into_iter().map(ended).find(|put| *put != Ok(here)), None, "all disks are slow");
 
-    let [go_watch, other_watch] =
-        [caller.clone(), Caller::connect(&mut fleet, follower, DEFAULT_KEYSPACE)].map(|caller| caller.watch(&fleet));
     fleet.cluster.machines.iter().for_each(|machine| machine.set_sync_ms((1, 1)));
     fleet.cluster.machines[follower].set_sync_ms((3000, 3000));
     let _puts = write_for_five_seconds(&mut fleet);
@@ -331,8 +329,24 @@ fn a_follower_forwards_only_if_its_disk_is_slower_than_the_others() {
     run_for_ms(&mut fleet, 100);
     assert_ne!(ended(put).unwrap(), here);
     assert_eq!(roles(&mut fleet, DEFAULT_KEYSPACE).0, leader);
+}
+
+#[test]
+fn a_slow_member_ends_only_the_watches_that_are_sure_to_be_resumed() {
+    let mut fleet = start();
+    let (_, follower) = roles(&mut fleet, DEFAULT_KEYSPACE);
+    let other = Caller::connect(&mut fleet, follower, DEFAULT_KEYSPACE);
+    let [go_watch, other_watch] = [&other.with(GO), &other].map(|caller| caller.watch(&fleet));
+    fleet.cluster.machines[follower].set_sync_ms((400, 400));
+    let mut outcomes = Vec::new();
+    for _ in 0..20 {
+        outcomes.push(other.put(&fleet));
+        run_for_ms(&mut fleet, 250);
+    }
     assert_eq!(ended(go_watch).unwrap().1, Error::Stopped.to_string());
-    assert!(other_watch.is_empty(), "its client might not resume it");
+    assert!(other_watch.is_empty());
+    run_for_ms(&mut fleet, 1000);
+    assert_eq!(outcomes.into_iter().map(ended).find(Result::is_err), None);
 }
 
 #[test]
