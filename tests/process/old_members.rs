@@ -75,7 +75,7 @@ async fn request_ids_take_effect_in_a_mixed_version_cluster() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs a build of an earlier commit in QUORATE_OLD_BIN"]
-async fn a_sign_out_enters_the_log_only_after_the_last_member_is_upgraded() {
+async fn a_sign_out_stays_out_of_the_log_of_a_mixed_version_cluster() {
     let Some(old) = std::env::var_os("QUORATE_OLD_BIN") else {
         return skip("QUORATE_OLD_BIN, a build of an earlier commit");
     };

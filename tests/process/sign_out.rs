@@ -59,7 +59,7 @@ async fn start(spec: ClusterSpec) -> Option<Cluster> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_member_refuses_the_token_although_one_is_down() {
+async fn every_member_refuses_the_token_although_one_is_down_and_after_a_restart() {
     let Some(mut cluster) = start(ClusterSpec::new(3)).await else { return };
     // The first member has to learn the version of the others.
     eventually("a revocation", async || sign_out(&cluster, &sign_in(&cluster).await).await).await;
@@ -71,6 +71,16 @@ async fn every_member_refuses_the_token_although_one_is_down() {
     for member in 0..3 {
         // This linearizable read also makes the member apply the revocation.
         assert!(accepts(&cluster, member, &kept).await);
+        assert!(!accepts(&cluster, member, &revoked).await);
+    }
+
+    for member in 0..3 {
+        cluster.kill9(member);
+        cluster.restart(member);
+    }
+    let new = sign_in(&cluster).await;
+    for member in 0..3 {
+        assert!(accepts(&cluster, member, &new).await);
         assert!(!accepts(&cluster, member, &revoked).await);
     }
 }
@@ -86,6 +96,69 @@ async fn a_stored_revocation_is_replayed() {
     let token = |name: &str| std::fs::read_to_string(cluster.data_dir(0).join(name)).unwrap();
     assert!(accepts(&cluster, 0, &token("kept.token")).await);
     assert!(!accepts(&cluster, 0, &token("revoked.token")).await);
+}
+
+mod slow {
+    use super::*;
+    use futures::{StreamExt, stream};
+    use quorate_proto::etcdserverpb::watch_request::RequestUnion;
+    use quorate_proto::etcdserverpb::{PutRequest, WatchCreateRequest, WatchRequest};
+    use quorate_tests::client::bytes;
+
+    fn with_token<T>(token: &str, message: T) -> tonic::Request<T> {
+        let mut request = tonic::Request::new(message);
+        request.metadata_mut().insert("token", token.parse().unwrap());
+        request
+    }
+
+    /// Writes until the first member has flushed its engine several times, after which it drops the earlier log.
+    async fn outgrow_the_log(cluster: &Cluster, token: &str) {
+        let flushes = || {
+            let page = cluster.member(0).metrics().expect("metrics");
+            let count =
+                page.lines().find_map(|line| line.strip_prefix("etcd_disk_backend_commit_duration_seconds_count "));
+            count.expect("the count of flushes").parse::<u64>().unwrap()
+        };
+        let put = PutRequest { key: bytes("filler"), value: bytes(&"v".repeat(64 << 10)), ..PutRequest::default() };
+        for _ in 0..32 {
+            eventually("a put", async || cluster.client(0).kv().put(with_token(token, put.clone())).await).await;
+        }
+        let small = PutRequest { key: bytes("filler"), ..PutRequest::default() };
+        let before = flushes();
+        eventually("three flushes", async || {
+            cluster.client(0).kv().put(with_token(token, small.clone())).await.is_ok() && flushes() >= before + 3
+        })
+        .await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_snapshot_that_skips_the_revocation_ends_the_token_and_its_watch() {
+        let spec =
+            ClusterSpec::new(3).quorate_flag("--wal-segment-bytes=65536").quorate_flag("--wal-keep-bytes=131072");
+        let Some(mut cluster) = start(spec).await else { return };
+        eventually("a revocation", async || sign_out(&cluster, &sign_in(&cluster).await).await).await;
+        let (kept, revoked) = (sign_in(&cluster).await, sign_in(&cluster).await);
+        let lagging = 2;
+        let create = WatchCreateRequest { key: bytes("k"), ..WatchCreateRequest::default() };
+        let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        let requests = with_token(&revoked, stream::iter([request]).chain(stream::pending()));
+        let client = cluster.client(lagging);
+        let mut watch = client.watch().watch(requests).await.unwrap().into_inner();
+        assert!(!watch.message().await.unwrap().unwrap().canceled);
+
+        cluster.stop(lagging);
+        // The revocation must not be among the entries that wait in the member's socket.
+        outgrow_the_log(&cluster, &kept).await;
+        assert!(sign_out(&cluster, &revoked).await);
+        outgrow_the_log(&cluster, &kept).await;
+        cluster.cont(lagging);
+
+        let end = tokio::time::timeout(WAIT_TIMEOUT, watch.message()).await.unwrap().unwrap_err();
+        assert!(end.message().contains("log in again"), "{end}");
+        assert!(cluster.log(lagging).contains("receiving a snapshot"), "{}", cluster.log(lagging));
+        assert!(accepts(&cluster, lagging, &sign_in(&cluster).await).await);
+        assert!(!accepts(&cluster, lagging, &revoked).await);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

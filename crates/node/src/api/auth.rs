@@ -75,13 +75,20 @@ impl Node {
         Ok(true)
     }
 
-    /// Whether the token is among those that this replica has revoked lately. An expired one is not.
+    /// The log index at which this replica judges tokens.
     #[doc(hidden)]
-    pub fn is_token_revoked(&self, token: &TokenId) -> bool {
-        self.group().state.tokens.is_revoked(token)
+    pub fn token_index(&self) -> LogIndex {
+        LogIndex::new(self.group().state.applied().index)
     }
 
-    /// Grows with each token that this replica revokes.
+    /// Whether a token that was valid at that [index](Self::token_index) has been revoked since, or a snapshot has
+    /// skipped the entries that would tell. Expiry does not count.
+    #[doc(hidden)]
+    pub fn may_token_be_revoked(&self, token: &TokenId, valid_at: LogIndex) -> bool {
+        self.group().state.tokens.may_be_revoked(token, valid_at.get())
+    }
+
+    /// Grows whenever the answer of [`Self::may_token_be_revoked`] changes for a token.
     #[doc(hidden)]
     pub fn token_revocations(&self) -> u64 {
         self.group().state.tokens.revocations()
@@ -105,19 +112,21 @@ impl Node {
         Ok(Caller::User { name: user, auth_revision: auth.revision() })
     }
 
-    /// The user of a token that is valid here, and the auth revision, for the member to which a call is forwarded. This
-    /// counts as a use of the token.
+    /// The user of a token that is valid here, the auth revision and the applied index, for the member to which a call
+    /// is forwarded. This counts as a use of the token.
     #[doc(hidden)]
-    pub fn vouch_for_token(&self, token: &TokenId) -> Option<(String, u64)> {
+    pub fn vouch_for_token(&self, token: &TokenId) -> Option<(String, u64, u64)> {
         let state = &self.group().state;
+        let valid_at = state.applied().index;
         let auth = self.auth();
-        Some((state.tokens.user(state.now(), token, &auth)?.to_string(), auth.revision()))
+        Some((state.tokens.user(state.now(), token, &auth)?.to_string(), auth.revision(), valid_at))
     }
 
     /// Registers a token again that has expired here while its client used it on the member that
-    /// [vouches](Self::vouch_for_token) for it. That member may be stale, so its auth revision must be this one's.
+    /// [vouches](Self::vouch_for_token) for it. That member may be stale, so its auth revision must be this one's,
+    /// and this one must know that the token has not been revoked since `valid_at`.
     #[doc(hidden)]
-    pub fn revive_token(&self, token: TokenId, user: &str, auth_revision: u64) {
+    pub fn revive_token(&self, token: TokenId, user: &str, auth_revision: u64, valid_at: u64) {
         let state = &self.group().state;
         let auth = self.auth();
         if let Some(record) = auth.users().get(user)
@@ -125,7 +134,7 @@ impl Node {
             && auth.revision() == auth_revision
             && state.tokens.user(state.now(), &token, &auth).is_none()
         {
-            state.tokens.assign(state.now(), token, user, record.credentials_revision);
+            state.tokens.revive(state.now(), token, user, record.credentials_revision, valid_at);
         }
     }
 

@@ -157,6 +157,7 @@ impl GroupState {
         lease_time: LeaseTime,
         share: Arc<Share>,
     ) -> Arc<Self> {
+        tokens.skip_to(applied.index);
         let state = Arc::new(Self {
             keyspace_id,
             member,
@@ -583,7 +584,7 @@ impl ApplyHooks for GroupState {
             tracing::info!("this member now stores the default keyspace");
         }
         // The snapshot may have skipped entries that invalidated tokens, so clients must authenticate again.
-        self.tokens.clear();
+        self.tokens.skip_to(log_id.index);
         self.auth_changes.send_replace(());
         self.record_applied(log_id);
         self.membership_index.send_replace(log_id.index);

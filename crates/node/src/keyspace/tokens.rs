@@ -37,6 +37,8 @@ struct Table {
 struct Revoked {
     ids: HashSet<TokenId>,
     oldest_first: VecDeque<TokenId>,
+    /// The log index up to which this replica does not know the revocations, because no snapshot or engine stores them.
+    unknown_until: u64,
 }
 
 struct Token {
@@ -61,9 +63,21 @@ impl Tokens {
 
     /// Registers a token.
     pub(crate) fn assign(&self, now: Duration, id: TokenId, user: &str, credentials_revision: u64) {
+        self.insert(&mut self.table.lock(), id, Token { user: user.into(), credentials_revision, used: now });
+    }
+
+    /// Registers a token that another replica has accepted at log index `valid_at`, unless it may be revoked.
+    pub(crate) fn revive(&self, now: Duration, id: TokenId, user: &str, credentials_revision: u64, valid_at: u64) {
+        // A concurrent revocation is recorded first and takes this lock second, so one of the two sees the other.
         let mut table = self.table.lock();
-        table.drop_unused_since(now.saturating_sub(self.ttl));
-        table.insert(id, Token { user: user.into(), credentials_revision, used: now });
+        if !self.may_be_revoked(&id, valid_at) {
+            self.insert(&mut table, id, Token { user: user.into(), credentials_revision, used: now });
+        }
+    }
+
+    fn insert(&self, table: &mut Table, id: TokenId, token: Token) {
+        table.drop_unused_since(token.used.saturating_sub(self.ttl));
+        table.insert(id, token);
         while table.tokens.len() > self.tokens_max {
             if self.evicted.fetch_add(1, Relaxed) == 0 {
                 tracing::warn!(
@@ -94,7 +108,6 @@ impl Tokens {
 
     /// Invalidates one token, and remembers that for its open streams.
     pub(super) fn revoke(&self, id: TokenId) {
-        self.table.lock().remove(&id);
         let mut revoked = self.revoked.lock();
         if revoked.ids.insert(id) {
             revoked.oldest_first.push_back(id);
@@ -104,14 +117,26 @@ impl Tokens {
         {
             revoked.ids.remove(&oldest);
         }
+        drop(revoked);
+        self.table.lock().remove(&id);
         self.revocations.fetch_add(1, Release);
     }
 
-    pub(crate) fn is_revoked(&self, id: &TokenId) -> bool {
-        self.revoked.lock().ids.contains(id)
+    /// Invalidates all tokens and their open streams, because the replica continues at `index` without having seen the
+    /// entries before it.
+    pub(super) fn skip_to(&self, index: u64) {
+        self.revoked.lock().unknown_until = index;
+        self.clear();
+        self.revocations.fetch_add(1, Release);
     }
 
-    /// Grows whenever [`is_revoked`](Self::is_revoked) becomes true for a token.
+    /// Whether a token that was valid at log index `valid_at` has been revoked since, or this replica cannot tell.
+    pub(crate) fn may_be_revoked(&self, id: &TokenId, valid_at: u64) -> bool {
+        let revoked = self.revoked.lock();
+        valid_at < revoked.unknown_until || revoked.ids.contains(id)
+    }
+
+    /// Grows whenever [`may_be_revoked`](Self::may_be_revoked) becomes true for a token.
     pub(crate) fn revocations(&self) -> u64 {
         self.revocations.load(Acquire)
     }
@@ -219,9 +244,25 @@ mod tests {
         assert_eq!(tokens.user(seconds(1), &ids[0], &auth(2)), None);
         tokens.revoke(ids[1]);
         tokens.revoke(ids[1]);
-        assert_eq!(ids.map(|id| tokens.is_revoked(&id)), [true, true, false]);
+        assert_eq!(ids.map(|id| tokens.may_be_revoked(&id, 0)), [true, true, false]);
         tokens.revoke(ids[2]);
-        assert_eq!(ids.map(|id| tokens.is_revoked(&id)), [false, true, true]);
+        assert_eq!(ids.map(|id| tokens.may_be_revoked(&id, 0)), [false, true, true]);
+    }
+
+    #[test]
+    fn a_stale_replica_cannot_revive_a_token_that_may_be_revoked() {
+        let tokens = Tokens::new(TTL, 10);
+        let [revoked, other] = [1, 2].map(|n| TokenId([n; 32]));
+        let is_revived = |id, valid_at| {
+            tokens.revive(seconds(0), id, "ann", 2, valid_at);
+            tokens.user(seconds(0), &id, &auth(2)).is_some()
+        };
+        tokens.revoke(revoked);
+        assert!(!is_revived(revoked, 5));
+        assert!(is_revived(other, 5));
+        tokens.skip_to(20);
+        assert!(!is_revived(other, 19));
+        assert!(is_revived(other, 20));
     }
 
     #[test]

@@ -13,7 +13,7 @@ use crate::request::method::Method;
 use crate::request::status::{rejected, status};
 use http::HeaderValue;
 use quorate_core::auth::TokenId;
-use quorate_core::{AuthState, Caller, Rejection};
+use quorate_core::{AuthState, Caller, LogIndex, Rejection};
 use quorate_node::{Error, LocalKeyspace, Node};
 use std::ops::Deref;
 use std::sync::Arc;
@@ -39,6 +39,8 @@ pub struct RequestContext {
     credentials: Credentials,
     /// See [`Self::outliving_token`].
     outlives_token: bool,
+    /// A log index from before the token was last accepted.
+    token_valid_at: LogIndex,
     /// Administers the member and the call's keyspace on behalf of the client. For data, see [`Self::keyspace`].
     pub node: Node,
     /// The call's keyspace with full privileges. It hides [`SharedState::system`], which is always the default.
@@ -76,6 +78,7 @@ impl RequestContext {
             shared,
             credentials,
             outlives_token: false,
+            token_valid_at: LogIndex::new(0),
             node,
             system,
             payer: Payer::internal(&budget),
@@ -115,6 +118,9 @@ impl RequestContext {
         let caller = if self.outlives_token {
             self.current_caller(&self.system.auth()).map_err(rejected)?
         } else {
+            if matches!(self.credentials, Credentials::Token(_)) {
+                self.token_valid_at = self.system.token_index();
+            }
             self.identify().await?
         };
         if caller != *self.node.caller() {
@@ -127,10 +133,10 @@ impl RequestContext {
     /// a certificate can name its user.
     ///
     /// # Errors
-    /// Fails if the user was deleted, has a new password or has signed out.
+    /// Fails if the user was deleted, has a new password or may have signed out.
     pub fn current_caller(&self, auth: &AuthState) -> Result<Caller, Rejection> {
         let Some(name) = self.user() else { return Ok(self.certificate_caller(auth)) };
-        if self.simple_token().is_some_and(|token| self.system.is_token_revoked(&token)) {
+        if self.simple_token().is_some_and(|token| self.system.may_token_be_revoked(&token, self.token_valid_at)) {
             return Err(Rejection::InvalidAuthToken);
         }
         auth.check_user(self.node.caller())?;

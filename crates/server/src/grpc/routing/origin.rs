@@ -42,8 +42,8 @@ pub(in crate::grpc) struct Hop {
     waited_ms: u64,
     /// Whether no fit replica has taken the call, so that an unfit one should.
     pub is_last_resort: bool,
-    /// The user of the call's simple token, and the auth revision, if the sender's replica accepts the token.
-    token_user: Option<(String, u64)>,
+    /// The user of the call's simple token, the auth revision and the log index, if the sender's replica accepts it.
+    token_user: Option<(String, u64, u64)>,
 }
 
 impl Hop {
@@ -60,10 +60,10 @@ impl Hop {
 
     /// Each member lets a token expire by itself, and the client may have used this one only at the sender.
     pub(super) fn revive_token(&self, replica: &Node, headers: &HeaderMap) {
-        if let Some((user, auth_revision)) = &self.token_user
+        if let Some((user, auth_revision, valid_at)) = &self.token_user
             && let Some(token) = simple_token_id(headers)
         {
-            replica.revive_token(token, user, *auth_revision);
+            replica.revive_token(token, user, *auth_revision, *valid_at);
         }
     }
 }
