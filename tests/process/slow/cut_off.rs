@@ -1,5 +1,8 @@
-//! etcd's Go client, as etcdctl, leaves a member that has lost its peers.
+//! A member that has lost its peers or its leader: etcd's Go client, as etcdctl, leaves it, or it forwards.
 
+use quorate_client::{Client, ConnectOptions};
+use quorate_proto::etcdserverpb::PutRequest;
+use quorate_testkit::Server;
 use quorate_testkit::wait::eventually;
 use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::tools::{Etcdctl, skip};
@@ -75,4 +78,27 @@ async fn the_go_client_repeats_its_puts_on_another_member() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_go_client_logs_in_on_another_member() {
     each_put_is_applied_once(true).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a build of an earlier commit in QUORATE_OLD_BIN"]
+async fn a_member_behind_a_firewall_forwards_in_a_mixed_version_cluster() {
+    let Some(old) = std::env::var_os("QUORATE_OLD_BIN") else {
+        return skip("QUORATE_OLD_BIN, a build of an earlier commit");
+    };
+    let spec = ClusterSpec::new(3).in_namespaces();
+    let Some(mut cluster) = Cluster::start_with(Server::at(old.as_ref()), spec).await else { return };
+    cluster.terminate(0).await;
+    cluster.set_server(0, Server::find().expect("a server binary"));
+    cluster.restart(0);
+    cluster.wait_serving().await;
+    let own_id = cluster.member_id(0, 0).await.unwrap();
+
+    cluster.links().add_firewall(0).expect("a firewall");
+    let client = Client::connect([cluster.endpoint(0)], ConnectOptions::new()).await.unwrap();
+    eventually("an old member to execute a put", async || {
+        let put = client.kv().put(PutRequest { key: "k".into(), ..PutRequest::default() }).await;
+        put.is_ok_and(|response| response.header.is_some_and(|header| header.member_id != own_id))
+    })
+    .await;
 }
