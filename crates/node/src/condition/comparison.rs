@@ -10,6 +10,9 @@ pub(super) const FLOOR_MICROS: u64 = 50_000;
 /// How many times slower than the others a member has to be.
 const SLOW_FACTOR: u64 = 3;
 
+/// The same for links that are already known to be slow.
+const STILL_SLOW_FACTOR: u64 = 2;
+
 /// About how many tasks a probe and its response pass through. Each waits for a processor.
 const TASKS_PER_PROBE: u64 = 8;
 
@@ -51,23 +54,31 @@ impl Comparison<'_> {
 
     /// Whether this member reaches a majority only over links that have become slow, and another voter does so much
     /// faster. If `is_distance_chosen`, a link that is evenly slow does not count.
-    pub fn has_slow_links(&self, is_distance_chosen: bool) -> bool {
+    ///
+    /// If it `had_them`, less suffices, so that a busy moment does not end the fault.
+    pub fn has_slow_links(&self, is_distance_chosen: bool, had_them: bool) -> bool {
         let own = self.to_majority(self.me, |voter| {
             // A lossy link also fails now and then.
             let Some(round_trip) = self.round_trip(self.me, voter) else { return Some(u64::MAX) };
-            Some(if self.has_slowed_down(voter, round_trip, is_distance_chosen) { round_trip } else { 0 })
+            let is_slow = self.has_slowed_down(voter, round_trip, is_distance_chosen)
+                && (had_them || !self.is_explained_by_scheduling(voter, round_trip));
+            Some(if is_slow { round_trip } else { 0 })
         });
         let best = self.other_voters().filter_map(|voter| self.round_trip_without_me(voter)).min();
-        own.zip(best).is_some_and(|(own, best)| own > best.saturating_mul(SLOW_FACTOR))
+        let factor = if had_them { STILL_SLOW_FACTOR } else { SLOW_FACTOR };
+        own.zip(best).is_some_and(|(own, best)| own > best.saturating_mul(factor))
     }
 
     fn has_slowed_down(&self, peer: MemberId, round_trip: u64, is_distance_chosen: bool) -> bool {
         let baseline = |link: &LinkCondition| if is_distance_chosen { link.fastest_micros } else { link.usual_micros };
         let baseline = self.ends(self.me, peer).map(baseline).min().unwrap_or(0);
+        round_trip > baseline.saturating_mul(2).saturating_add(FLOOR_MICROS)
+    }
+
+    fn is_explained_by_scheduling(&self, peer: MemberId, round_trip: u64) -> bool {
         let both = [self.me, peer].into_iter().filter_map(|member| self.reports.get(&member));
         let scheduling = both.map(|report| report.scheduling_micros).max().unwrap_or(0);
-        round_trip > baseline.saturating_mul(2).saturating_add(FLOOR_MICROS)
-            && round_trip > scheduling.saturating_mul(TASKS_PER_PROBE)
+        round_trip <= scheduling.saturating_mul(TASKS_PER_PROBE)
     }
 
     fn round_trip_without_me(&self, from: MemberId) -> Option<u64> {

@@ -173,11 +173,12 @@ impl Conditions {
         } else {
             (sync.age > IDLE_DISK_MEMORY).then_some(false)
         };
+        let had_slow_links = state.verdict.is_some_and(|verdict| verdict.fault == Fault::SlowLinks);
         let shown = [
             Some(comparison.drops_large_packets()),
             Some(comparison.is_disconnected()),
             has_slow_disk,
-            Some(comparison.has_slow_links(state.own.is_in_leader_zone)),
+            Some(comparison.has_slow_links(state.own.is_in_leader_zone, had_slow_links)),
         ];
         let mut verdicts = Vec::new();
         for ((symptom, is_shown), (fault, onset_checks)) in state.symptoms.iter_mut().zip(shown).zip(ONSET_CHECKS) {

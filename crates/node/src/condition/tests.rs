@@ -208,10 +208,23 @@ fn links_are_slow_only_if_they_have_become_so_and_the_others_have_not() {
         ("beside 0.4.0", three().lossy(1, &[2, 3]).member(2, unreported).member(3, unreported), [false, false]),
     ] {
         assert_eq!(
-            [false, true].map(|is_chosen| reports.compare(|it| it.has_slow_links(is_chosen))),
+            [false, true].map(|is_chosen| reports.compare(|it| it.has_slow_links(is_chosen, false))),
             expected,
             "{case}"
         );
+    }
+}
+
+#[test]
+fn a_busy_moment_does_not_end_a_fault_of_the_links() {
+    let starved = |reports: Reports| reports.member(1, |it| it.scheduling_micros = 40 * MS);
+    let lossy = || starved(Reports::healthy(3).lossy(1, &[2, 3]));
+    for (case, reports, expected) in [
+        ("still lossy", lossy(), true),
+        ("all are now", lossy().lossy(2, &[3]), false),
+        ("repaired", starved(Reports::healthy(3)), false),
+    ] {
+        assert_eq!(reports.compare(|it| it.has_slow_links(false, true)), expected, "{case}");
     }
 }
 
