@@ -29,6 +29,7 @@ pub(crate) mod validate;
 mod waiters;
 pub mod watch;
 
+use condition::LatestCondition;
 pub(crate) use condition::check_storage;
 pub(crate) use maintenance::{Maintenance, MaintenanceOptions};
 pub(crate) use options::{group_options, maintenance_options};
@@ -64,7 +65,7 @@ use quorate_wal::GroupLog;
 use quota::Space;
 use read_index::ReadIndex;
 use replay::ReplayWriteBack;
-use serving::{Attempt, Outage, attempt};
+use serving::{Attempt, SharedQuestion, attempt};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -115,7 +116,9 @@ pub(crate) struct Group {
     forwarded: mpsc::Sender<Forwarded>,
     reads: ReadIndex,
     lease_forwarder: LeaseForwarder,
-    pub(crate) outage: Arc<Outage>,
+    latest_condition: Arc<LatestCondition>,
+    /// Whether another replica serves.
+    pub(crate) served_elsewhere: SharedQuestion,
     pub(crate) space: Space,
     pub(crate) log: GroupLog,
     pub(crate) archive_hold: ArchiveHold,
@@ -174,7 +177,7 @@ impl Group {
         let role = raft.role();
         let (proposals, local) = mpsc::channel(options.waiting_max);
         let (forwarded, forwarded_receiver) = mpsc::channel(FORWARDED_MAX);
-        let outage = Arc::new(Outage::default());
+        let latest_condition = Arc::<LatestCondition>::default();
         let proposer = Proposer {
             state: state.clone(),
             raft: raft.clone(),
@@ -184,8 +187,7 @@ impl Group {
             retries,
             retry_sender,
             role: role.clone(),
-            outage: outage.clone(),
-            election: options.raft.election,
+            condition: latest_condition.clone(),
             give_up_after: options.write_timeout * 2,
             early_commit: options.early_commit,
         };
@@ -205,7 +207,8 @@ impl Group {
             forwarded,
             reads,
             lease_forwarder,
-            outage,
+            latest_condition,
+            served_elsewhere: SharedQuestion::default(),
             space,
             log,
             archive_hold: ArchiveHold::default(),

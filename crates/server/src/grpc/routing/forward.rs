@@ -29,6 +29,7 @@ use quorate_node::Error;
 use quorate_node::budget::{Charge, Use};
 use quorate_proto::etcdserverpb::WatchResponse;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -44,6 +45,8 @@ pub(super) struct Forward {
     message: Option<Bytes>,
     /// The stream. It also keeps a single message counted against the in-flight limit.
     requests: MessageReader,
+    /// How long the client took to send the only message.
+    pub upload_time: Duration,
 }
 
 /// A call that a member has accepted.
@@ -134,6 +137,7 @@ impl Forward {
         let needs_seat = standing == Standing::Doubted && body.peek().is_none();
         let mut requests = MessageReader::new(body, Encoding::of(&head.headers), standing.received(&payer), bytes_max);
         let mut message = None;
+        let began = Instant::now();
         if method.kind() != Kind::Bidi {
             let only = if needs_seat {
                 *slot = None;
@@ -149,7 +153,8 @@ impl Forward {
                 *slot = Some(take_slot(&budget, method, &head.extensions)?);
             }
         }
-        let call = Self { shared: Arc::clone(shared), budget, payer, method, head, message, requests };
+        let upload_time = began.elapsed();
+        let call = Self { shared: Arc::clone(shared), budget, payer, method, head, message, requests, upload_time };
         if method.class().policy().may_return_much {
             call.admission().wait_for_response_room().await?;
         }
