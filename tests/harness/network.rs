@@ -171,7 +171,7 @@ impl Namespaces {
         format!("{}v{index}", self.tag)
     }
 
-    fn address(&self, index: usize) -> String {
+    pub(crate) fn address(&self, index: usize) -> String {
         format!("10.213.{}.{}", self.subnet, index + 1)
     }
 
@@ -241,6 +241,34 @@ impl Namespaces {
     /// When the system command fails.
     pub fn remove_firewall(&self, member: usize) -> Result<()> {
         self.nft(member, "delete table inet wall")
+    }
+
+    /// Drops the packets between a member and its peers that match `condition`, in both directions. That is in nftables'
+    /// syntax, such as `meta length > 1400`.
+    ///
+    /// # Errors
+    /// When the system command fails.
+    pub fn add_peer_filter(&self, member: usize, condition: &str) -> Result<()> {
+        let own = self.address(member);
+        for &receiver in &self.members {
+            let senders =
+                if receiver == member { format!("!= {{ {own}, {} }}", self.bridge_address()) } else { own.clone() };
+            let rules = format!(
+                "add table ip peers
+                 add chain ip peers in {{ type filter hook input priority 0; }}
+                 add rule ip peers in iifname eth0 ip saddr {senders} {condition} drop"
+            );
+            self.nft(receiver, &rules)?;
+        }
+        Ok(())
+    }
+
+    /// Undoes [`add_peer_filter`](Self::add_peer_filter).
+    ///
+    /// # Errors
+    /// When the system command fails.
+    pub fn remove_peer_filter(&self) -> Result<()> {
+        self.members.iter().try_for_each(|&member| self.nft(member, "delete table ip peers"))
     }
 
     /// Drops all packets from member `from` to member `to`.

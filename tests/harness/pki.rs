@@ -71,7 +71,9 @@ pub fn client_files(dir: &Path, keyspace: Option<&str>) -> [PathBuf; 3] {
 /// Writes a certificate for the member `name` at `host` into `dir`, and returns the flags for mutual TLS on all ports.
 pub fn member_flags(dir: &Path, name: &str, host: &str) -> Vec<String> {
     let ca = CA.write(dir, &format!("{name}-ca"));
-    let IdentityFiles { cert, key } = CA.issue(MEMBER_NAME, &[host, &crate::dns::name_of(host)]).write(dir, name);
+    // The clients of a gateway dial the loopback address.
+    let IdentityFiles { cert, key } =
+        CA.issue(MEMBER_NAME, &[host, &crate::dns::name_of(host), "127.0.0.1"]).write(dir, name);
     // Through a relay, a peer's connection does not come from the address in its certificate.
     let mut flags =
         vec![format!("--peer-cert-allowed-cn={MEMBER_NAME}"), "--peer-skip-client-san-verification".to_owned()];

@@ -9,10 +9,12 @@ use clap::builder::PossibleValuesParser;
 use clap::{Parser, ValueEnum};
 use quorate_tests::incidents::report::Report;
 use quorate_tests::incidents::results::{Measurement, Results};
-use quorate_tests::incidents::{self, Application, INCIDENTS, Incident, Target};
+use quorate_tests::incidents::sick_member::{Table, failed_share};
+use quorate_tests::incidents::{self, Application, INCIDENTS, Incident, Outcome, Target};
 use quorate_tests::tools::{program, target_dir};
 
 const PAGE: &str = "../docs/concepts/INCIDENTS.md";
+const README: &str = "../README.md";
 
 /// Runs applications through incidents on etcd and on Quorate, and prints tables of what they suffered.
 ///
@@ -23,6 +25,12 @@ struct Args {
     /// The incidents to run. Default: all.
     #[arg(value_parser = PossibleValuesParser::new(INCIDENTS.iter().map(|incident| incident.name)))]
     incidents: Vec<String>,
+    /// Run only the incidents in which one member is sick.
+    #[arg(long)]
+    sick_member: bool,
+    /// Turn on mutual TLS and authentication. This runs only the incidents of --sick-member, and keeps its results apart.
+    #[arg(long, conflicts_with = "publish")]
+    secure: bool,
     /// Comma-separated applications to run. Default: all.
     #[arg(long, value_delimiter = ',')]
     applications: Vec<Application>,
@@ -41,35 +49,49 @@ struct Args {
     /// Leave the pauses out of the tables. Use this for a debug build or a busy machine.
     #[arg(long)]
     no_pauses: bool,
-    /// Also write the results into the manual. Its other rows stay as they are.
+    /// Also write the results into the manual and the README. Their other rows stay as they are.
     #[arg(long)]
     publish: bool,
 }
 
 fn main() -> Result<()> {
     let args = Args::parse();
-    let results = Results(target_dir().join("incidents"));
+    let results = Results(target_dir().join(if args.secure { "incidents/secure" } else { "incidents" }));
     let report = Report { results: &results, has_pauses: !args.no_pauses };
-    let failures = if args.render { Vec::new() } else { run_all(&args, &report) };
+    let problems = if args.render { Vec::new() } else { run_all(&args, &report) };
     println!("\n{}", report.tables());
-    ensure!(failures.is_empty(), "these runs have no result: {}", failures.join(", "));
-    if args.publish {
-        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(PAGE);
-        std::fs::write(&path, report.insert_into(&std::fs::read_to_string(&path)?)?)?;
+    for table in Table::ALL {
+        println!("### One sick member: {}\n\n{}", table.name(), table.render(&results, ""));
     }
+    if args.publish {
+        rewrite(README, |page| Table::Summary.insert_into(&results, &page))?;
+        rewrite(PAGE, |page| {
+            Table::ALL
+                .into_iter()
+                .try_fold(report.insert_into(&page)?, |page, table| table.insert_into(&results, &page))
+        })?;
+    }
+    ensure!(problems.is_empty(), "some runs have failed:\n{}", problems.join("\n"));
     Ok(())
 }
 
-/// Does the selected runs, and returns the names of those that failed.
+fn rewrite(page: &str, change: impl FnOnce(String) -> Result<String>) -> Result<()> {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(page);
+    Ok(std::fs::write(&path, change(std::fs::read_to_string(&path)?)?)?)
+}
+
+/// Does the selected runs, and describes those that failed.
 fn run_all(args: &Args, report: &Report<'_>) -> Vec<String> {
     let applications = or_all(&args.applications);
     let is_done = |incident, target| {
-        // Most incidents have no burst, and so no result for its sender.
-        let mut expected = applications.iter().filter(|application| **application != Application::Burst);
+        let mut expected = applications
+            .iter()
+            .filter(|application| !application.is_part_of_incident() && application.can_run(incident, args.secure));
         args.resume && expected.all(|&application| report.results.load(incident, target, application).is_some())
     };
     let mut runs = Vec::new();
-    for incident in INCIDENTS {
+    let is_sick_member_only = args.sick_member || args.secure;
+    for incident in INCIDENTS.iter().filter(|incident| incident.is_sick_member() || !is_sick_member_only) {
         if args.incidents.is_empty() || args.incidents.iter().any(|name| name == incident.name) {
             let targets = incident.targets.iter().filter(|target| or_all(&args.targets).contains(target));
             runs.extend(targets.filter(|&&target| !is_done(incident, target)).map(|&target| (incident, target)));
@@ -80,10 +102,10 @@ fn run_all(args: &Args, report: &Report<'_>) -> Vec<String> {
     let next = || queue.lock().unwrap_or_else(PoisonError::into_inner).next();
     let work = || {
         let failures = std::iter::from_fn(next).filter_map(|(incident, target)| {
-            let name = format!("{} on {}", incident.name, target.name());
-            let error = run_one(incident, target, applications, report).err()?;
-            eprintln!("{name}: {error:#}");
-            Some(name)
+            let error = run_one(incident, target, args, report).err()?;
+            let problem = format!("{} on {}: {error:#}", incident.name, target.name());
+            eprintln!("{problem}");
+            Some(problem)
         });
         failures.collect::<Vec<_>>()
     };
@@ -97,7 +119,8 @@ fn or_all<T: ValueEnum>(selected: &[T]) -> &[T] {
     if selected.is_empty() { T::value_variants() } else { selected }
 }
 
-fn run_one(incident: &Incident, target: Target, applications: &[Application], report: &Report<'_>) -> Result<()> {
+fn run_one(incident: &Incident, target: Target, args: &Args, report: &Report<'_>) -> Result<()> {
+    let applications = or_all(&args.applications);
     let start = Instant::now();
     let server = version(target)?;
     // An earlier result must not stand in for a run that fails.
@@ -105,16 +128,26 @@ fn run_one(incident: &Incident, target: Target, applications: &[Application], re
     let logs = report.results.run_dir(incident, target);
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     // The harness panics as a test would, and keeps the cluster's directory.
-    let run = || runtime.block_on(incidents::run(incident, target, applications, Some(&logs)));
+    let run = || runtime.block_on(incidents::run(incident, target, args.secure, applications, Some(&logs)));
     let outcome = std::thread::scope(|scope| scope.spawn(run).join()).map_err(|_| anyhow!("the run panicked"))?;
 
+    let Outcome { harm, new_leader_ms, violations, misdiagnosis } = outcome.context("this machine cannot run it")?;
+    // A wrong result leaves no figures to publish.
+    ensure!(violations.is_empty(), "{} violations, beginning with: {}", violations.len(), violations[0]);
+
     let mut summary = Vec::new();
-    for (application, harm) in outcome.context("this machine cannot run it")? {
-        summary.push(format!("{}: {}", application.name(), report.describe(&harm)));
-        report.results.save(incident, target, application, &Measurement { server: server.clone(), harm })?;
+    for (application, harm) in harm {
+        let steady = harm.calls.map(|calls| format!("; {} of the steady calls", failed_share(calls)));
+        summary.push(format!("{}: {}{}", application.name(), report.describe(&harm), steady.unwrap_or_default()));
+        report.results.save(
+            incident,
+            target,
+            application,
+            &Measurement { server: server.clone(), harm, new_leader_ms },
+        )?;
     }
     eprintln!("{} on {}, in {} s: {}", incident.name, target.name(), start.elapsed().as_secs(), summary.join(" | "));
-    Ok(())
+    misdiagnosis.map_or(Ok(()), |problem| Err(anyhow!(problem)))
 }
 
 fn version(target: Target) -> Result<String> {

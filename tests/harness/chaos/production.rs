@@ -79,7 +79,7 @@ pub async fn create_keyspace(quorate: &Quorate, cluster: &Cluster, name: &str) -
     Ok(client)
 }
 
-async fn enable_auth(client: &Client) -> Result<()> {
+pub(crate) async fn enable_auth(client: &Client) -> Result<()> {
     let options = Some(UserAddOptions { no_password: true });
     let root = AuthUserAddRequest { name: "root".into(), options, ..AuthUserAddRequest::default() };
     client.with_deadline(client.auth().user_add(root)).await?;

@@ -281,6 +281,15 @@ impl Cluster {
         self.peer_delay.set(delay);
     }
 
+    /// Sets the one-way delay of one member's links, and removes that of the others. Call it once.
+    ///
+    /// # Panics
+    /// Unless the cluster was started in namespaces and [`with_peer_delay`](ClusterSpec::with_peer_delay).
+    pub fn move_away(&self, member: usize, delay: Duration) {
+        self.peer_delay.limit_to(self.links().address(member).parse().expect("an IP address"));
+        self.set_peer_delay(delay);
+    }
+
     /// Closes the relayed connections between members, and holds each new one up for `set_up`.
     pub fn reconnect_peers(&self, set_up: Duration) {
         self.peer_delay.reconnect(set_up);

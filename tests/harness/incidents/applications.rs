@@ -8,8 +8,9 @@ use clap::ValueEnum;
 use quorate_testkit::{Process, free_port, read_log};
 
 use super::harm::working_tasks;
+use super::list::Incident;
 use super::rust_client;
-use super::scene::{Scene, Target};
+use super::scene::{Equipment, Scene, USER};
 use crate::go::Go;
 use crate::kubernetes::{apiserver_command, kube_apiserver};
 use crate::pki;
@@ -44,6 +45,8 @@ pub enum Application {
     Rust,
     /// The client that sends the burst, in the incidents that have one.
     Burst,
+    /// Watches of quiet keys on etcd's Go client, in the incident that has them.
+    Watchers,
 }
 
 impl Application {
@@ -55,6 +58,7 @@ impl Application {
             Application::Patroni => "patroni",
             Application::Rust => "rust",
             Application::Burst => "burst",
+            Application::Watchers => "watchers",
         }
     }
 
@@ -66,6 +70,7 @@ impl Application {
             Application::Patroni => "Patroni",
             Application::Rust => "Quorate's Rust client",
             Application::Burst => "The sender of a burst",
+            Application::Watchers => "1,000 watches of quiet keys",
         }
     }
 
@@ -77,7 +82,24 @@ impl Application {
             Application::Kubernetes => 8,
             Application::Patroni => PATRONI_CLUSTERS,
             Application::Rust => 3 * RUST_INSTANCES,
-            Application::Burst => 0,
+            Application::Burst | Application::Watchers => 0,
+        }
+    }
+
+    /// Whether only certain incidents start it.
+    pub fn is_part_of_incident(self) -> bool {
+        self.task_count() == 0
+    }
+
+    /// Whether it can reach the cluster in this incident.
+    pub fn can_run(self, incident: &Incident, is_secure: bool) -> bool {
+        let is_behind_grpc_proxy = incident.equipment == Equipment::GrpcProxy;
+        match self {
+            // It uses JSON, which the gRPC proxy does not serve, and which etcd refuses with a user's certificate.
+            Application::Patroni => !is_secure && !is_behind_grpc_proxy,
+            // It has no password, and its certificate ends at the proxy.
+            Application::Kubernetes => !(is_secure && is_behind_grpc_proxy),
+            Application::Go | Application::Rust | Application::Burst | Application::Watchers => true,
         }
     }
 
@@ -96,25 +118,28 @@ impl Application {
         match self {
             Application::Go => {
                 let mut command = Command::new(go_client()?);
-                command.arg(GO_INSTANCES.to_string()).args(endpoints);
+                command.args(["service", &GO_INSTANCES.to_string()]).args(endpoints);
+                if let Some(files) = scene.client_files() {
+                    command.envs(["TLS_CA", "TLS_CERT", "TLS_KEY"].into_iter().zip(files));
+                    command.envs(["LOGIN_NAME", "LOGIN_PASSWORD"].into_iter().zip(USER));
+                }
                 run(command, &log);
             }
             Application::Kubernetes => {
                 let port = free_port().expect("a port");
-                run(apiserver(dir, &endpoints, port)?, &dir.join("kube-apiserver.log"));
+                run(apiserver(scene, port)?, &dir.join("kube-apiserver.log"));
                 let mut command = Command::new("python3");
                 command.arg(script("incidents/kube_clients.py")).arg(port.to_string());
                 run(command, &log);
             }
             Application::Patroni => {
-                // The member list of a keyspace's port would lead Patroni to the members that have a replica.
-                let members = if scene.target == Target::NoReplica { "fixed" } else { "discover" };
+                let members = if scene.is_indirect() { "fixed" } else { "discover" };
                 let mut command = Python::with("patroni")?.command(&script("incidents/patroni_primaries.py"));
                 command.args([&PATRONI_CLUSTERS.to_string(), members]).args(endpoints);
                 run(command, &log);
             }
-            Application::Rust => service = Some(rust_client::start(RUST_INSTANCES, endpoints, &log)),
-            Application::Burst => {}
+            Application::Rust => service = Some(rust_client::start(RUST_INSTANCES, scene, &log)),
+            Application::Burst | Application::Watchers => {}
         }
         Some(Running { application: self, log, processes, _service: service })
     }
@@ -137,27 +162,33 @@ impl Running {
     /// The number of its tasks that are not known to work since `since_ms`. Panics if a process has exited.
     pub(super) fn waiting_tasks(&self, since_ms: u64) -> usize {
         self.processes.iter().for_each(|process| process.check_running().expect("the application runs"));
-        self.application.task_count() - working_tasks(&self.log(), since_ms)
+        self.application.task_count().saturating_sub(working_tasks(&self.log(), since_ms))
     }
 }
 
 /// Builds the Go program once for all runs of this process.
-fn go_client() -> Option<&'static Path> {
+pub(super) fn go_client() -> Option<&'static Path> {
     static PROGRAM: OnceLock<Option<PathBuf>> = OnceLock::new();
     let build = || {
         let dir = target_dir().join("tools/go/incidents");
         std::fs::create_dir_all(&dir).expect("a directory");
-        let built = Go::find()?.command(&dir).arg("build").arg(script("incidents/go_client.go")).status();
+        let mut command = Go::find()?.command(&dir);
+        let built =
+            command.current_dir(script("incidents/go")).args(["build", "-o"]).arg(dir.join("go_client")).status();
         assert!(built.expect("go").success(), "cannot build the Go program");
         Some(dir.join("go_client"))
     };
     PROGRAM.get_or_init(build).as_deref()
 }
 
-fn apiserver(dir: &Path, endpoints: &[String], port: u16) -> Option<Command> {
+fn apiserver(scene: &Scene, port: u16) -> Option<Command> {
+    let dir = scene.cluster.dir();
     pki::client_files(dir, None);
     std::fs::write(dir.join("tokens.csv"), "admin-token,admin,admin,system:masters\n").expect("a file");
-    let mut command = apiserver_command(&kube_apiserver()?, dir, endpoints, port);
+    let mut command = apiserver_command(&kube_apiserver()?, dir, &scene.endpoints(), port);
+    if let Some([ca, cert, key]) = scene.client_files() {
+        command.arg("--etcd-cafile").arg(ca).arg("--etcd-certfile").arg(cert).arg("--etcd-keyfile").arg(key);
+    }
     // Every run starts an API server, so it gets only the API groups that it needs itself, and no plugin that needs more.
     let groups = ["apiextensions", "apiregistration", "coordination", "discovery", "networking"]
         .map(|name| format!("{name}.k8s.io/v1"));

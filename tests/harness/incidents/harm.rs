@@ -5,6 +5,9 @@
 //!
 //! - `served`, after a call has succeeded, a watch has delivered an event, or a lock is found to be held.
 //! - `counted`, from a task that only observes, after it has reported everything up to now. It has no pauses.
+//! - `delivered`, with the milliseconds for which an event was under way. That time counts as a pause.
+//!
+//! Other lines record the [steady calls](super::calls).
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -12,6 +15,8 @@ use std::fs::File;
 use std::io::Write;
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
+
+use super::calls::CallStats;
 
 /// The kinds of harm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -54,6 +59,8 @@ pub struct Harm {
     pub(super) counts: BTreeMap<Kind, u64>,
     /// The longest time for which one of its tasks was not served.
     pub pause_ms: u64,
+    /// What happened to its steady calls, if it makes any.
+    pub calls: Option<CallStats>,
 }
 
 impl Harm {
@@ -65,7 +72,11 @@ impl Harm {
 
 /// The clock of all logs.
 pub(super) fn now_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
+    now_us() / 1000
+}
+
+pub(super) fn now_us() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_micros() as u64)
 }
 
 /// The log of tasks that run in this process.
@@ -86,8 +97,11 @@ impl Log {
     }
 
     fn write(&self, task: &str, kind: &str, detail: impl Display) {
-        let line = format!("event {} {task} {kind} {detail}\n", now_ms());
-        (&self.0).write_all(line.as_bytes()).expect("write to the log");
+        self.write_line(&format!("event {} {task} {kind} {detail}", now_ms()));
+    }
+
+    pub(super) fn write_line(&self, line: &str) {
+        (&self.0).write_all(format!("{line}\n").as_bytes()).expect("write to the log");
     }
 }
 
@@ -95,19 +109,28 @@ struct Event<'a> {
     time_ms: u64,
     task: &'a str,
     kind: &'a str,
+    first_detail: Option<&'a str>,
 }
 
 fn events(log: &str) -> impl Iterator<Item = Event<'_>> {
     log.lines().filter_map(|line| {
         let mut words = line.strip_prefix("event ")?.split(' ');
-        Some(Event { time_ms: words.next()?.parse().ok()?, task: words.next()?, kind: words.next()? })
+        Some(Event {
+            time_ms: words.next()?.parse().ok()?,
+            task: words.next()?,
+            kind: words.next()?,
+            first_detail: words.next(),
+        })
     })
 }
 
 /// The number of tasks that have worked since `since_ms`, and have suffered nothing after that.
 pub(super) fn working_tasks(log: &str, since_ms: u64) -> usize {
     let latest: BTreeMap<&str, Event<'_>> = events(log).map(|event| (event.task, event)).collect();
-    latest.values().filter(|event| event.time_ms >= since_ms && matches!(event.kind, "served" | "counted")).count()
+    latest
+        .values()
+        .filter(|event| event.time_ms >= since_ms && matches!(event.kind, "served" | "counted" | "delivered"))
+        .count()
 }
 
 /// Counts the harm from `start_ms` to `end_ms`.
@@ -119,6 +142,9 @@ pub(super) fn count(log: &str, start_ms: u64, end_ms: u64) -> Harm {
             let time_ms = event.time_ms.max(start_ms);
             let previous_ms = served_ms.insert(event.task, time_ms).unwrap_or(time_ms);
             harm.pause_ms = harm.pause_ms.max(time_ms.saturating_sub(previous_ms));
+        } else if event.kind == "delivered" {
+            let delay_ms = event.first_detail.and_then(|word| word.parse().ok()).expect("a delay");
+            harm.pause_ms = harm.pause_ms.max(delay_ms);
         } else if event.time_ms >= start_ms
             && let Some(kind) = Kind::ALL.into_iter().find(|kind| kind.name() == event.kind)
         {
@@ -147,7 +173,12 @@ event 4100 b lost-lock expired
     #[test]
     fn only_the_time_of_the_incident_counts() {
         let counts = BTreeMap::from([(Kind::FailedCall, 1), (Kind::LostLock, 1)]);
-        assert_eq!(count(LOG, 1000, 4200), Harm { counts, pause_ms: 3000 });
+        assert_eq!(count(LOG, 1000, 4200), Harm { counts, pause_ms: 3000, calls: None });
+    }
+
+    #[test]
+    fn a_late_event_is_a_pause() {
+        assert_eq!(count("event 10 a counted\nevent 2000 a delivered 70\n", 0, 9000).pause_ms, 70);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The incidents. To add one, write its function and give it a line in [`INCIDENTS`].
+//! The incidents. To add one, give it a line in [`INCIDENTS`], and write its function unless [`faults`] has one.
 //!
 //! A function causes the incident and lets it last. The suite then [repairs](Scene::repair) the cluster.
 
@@ -8,13 +8,11 @@ use futures::future::LocalBoxFuture;
 use quorate_client::KeyspaceOptions;
 use tokio::time::sleep;
 
-use super::operations;
-use super::scene::{Equipment, KEYSPACE, REPLICAS, Scene, Target};
+use super::faults::{self, FAULT};
+use super::scene::{Equipment, KEYSPACE, REPLICAS, Role, Scene, Target};
 use super::traffic::{self, Call};
+use super::{operations, quiet_watches};
 use crate::{client, dns};
-
-/// How long a fault lasts. That is longer than the applications' leases and timeouts, except for Patroni's lease.
-pub(super) const FAULT: Duration = Duration::from_secs(15);
 
 const ALL: &[Target] = &[Target::Etcd, Target::Default, Target::Keyspace, Target::NoReplica];
 const QUORATE: &[Target] = &[Target::Default, Target::Keyspace, Target::NoReplica];
@@ -30,19 +28,47 @@ pub struct Incident {
     /// Where it can happen. Without etcd, the applications must notice nothing.
     pub targets: &'static [Target],
     pub(super) equipment: Equipment,
+    /// The member that it happens to.
+    pub(super) victim: Option<Role>,
+    /// A phrase of the first finding of `check health`, which must also name the victim. `None` checks nothing.
+    pub(super) finding: Option<&'static str>,
+    pub(super) prominence: Prominence,
+    /// Whether it takes the cluster back to a backup, so that its history cannot be linearizable.
+    pub(super) loses_writes: bool,
     pub(super) cause: Cause,
 }
 
 type Cause = for<'a> fn(&'a mut Scene) -> LocalBoxFuture<'a, ()>;
 
-/// An incident on all targets that needs no equipment. Its name is that of its function.
+/// The tables that show an incident. Each level includes those before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Prominence {
+    /// The table of each application.
+    Applications,
+    /// The tables about one sick member.
+    SickMember,
+    /// The table that opens the page, and that the README repeats.
+    Summary,
+}
+
+/// An incident on all targets that needs no equipment. It is either a function, or a fault of one member.
 macro_rules! incident {
     ($function:ident, $title:literal) => {
+        incident!($function, $title, $function, None)
+    };
+    ($name:ident = $fault:ident($role:ident), $title:literal) => {
+        incident!($name, $title, faults::$fault, Some(Role::$role))
+    };
+    ($name:ident, $title:literal, $function:path, $victim:expr) => {
         Incident {
-            name: stringify!($function),
+            name: stringify!($name),
             title: $title,
             targets: ALL,
             equipment: Equipment::Nothing,
+            victim: $victim,
+            finding: None,
+            prominence: Prominence::Applications,
+            loses_writes: false,
             cause: |scene| Box::pin($function(scene)),
         }
     };
@@ -57,35 +83,83 @@ impl Incident {
         Incident { equipment, ..self }
     }
 
+    const fn reported_as(self, phrase: &'static str) -> Incident {
+        Incident { finding: Some(phrase), ..self }
+    }
+
+    const fn sick(self) -> Incident {
+        Incident { prominence: Prominence::SickMember, ..self }
+    }
+
+    const fn in_summary(self) -> Incident {
+        Incident { prominence: Prominence::Summary, ..self }
+    }
+
+    const fn losing_writes(self) -> Incident {
+        Incident { loses_writes: true, ..self }
+    }
+
     /// The incident of this name.
     pub fn find(name: &str) -> Option<&'static Incident> {
         INCIDENTS.iter().find(|incident| incident.name == name)
     }
+
+    /// Whether it is in the tables about one sick member.
+    pub fn is_sick_member(&self) -> bool {
+        self.prominence >= Prominence::SickMember
+    }
 }
 
 /// All incidents, in the order of a report.
+#[rustfmt::skip]
 pub const INCIDENTS: &[Incident] = &[
-    incident!(nothing, "Nothing happens"),
-    incident!(leader_killed, "The leader is killed"),
-    incident!(leader_frozen, "The leader freezes"),
-    incident!(leader_cut_off, "The leader loses its peers"),
-    incident!(leader_full, "The leader's disk is full").with(Equipment::Disks),
-    incident!(leader_disk_hangs, "The leader's data disk hangs").with(Equipment::DataDisks),
-    incident!(follower_killed, "A follower is killed"),
-    incident!(follower_frozen, "A follower freezes"),
-    incident!(follower_cut_off, "A follower loses its peers"),
-    incident!(follower_full, "A follower's disk is full").with(Equipment::Disks),
-    incident!(restart_cut_off, "A follower restarts without its peers"),
+    incident!(nothing, "Nothing happens").sick(),
+    incident!(leader_killed = kill(Leader), "The leader is killed").reported_as("is down").in_summary(),
+    incident!(leader_cut_off = cut_off(Leader), "The leader loses its peers").reported_as("").in_summary(),
+    incident!(leader_small_mtu = drop_large_packets(Leader), "The leader's path drops large packets")
+        .reported_as("large packets").in_summary(),
+    incident!(leader_port_blocked = block_peer_port(Leader), "The leader's peer port is blocked").reported_as("").sick(),
+    incident!(leader_lossy = lose_packets(Leader), "The leader loses a fifth of its packets")
+        .reported_as("loses packets").sick(),
+    incident!(leader_distant = move_away(Leader), "The leader is suddenly 200 ms away")
+        .with(Equipment::Relays).reported_as("much slower").sick(),
+    incident!(leader_slow_disk = slow_syncs(Leader), "The leader's fsyncs take 3 s").reported_as("fsync").in_summary(),
+    incident!(leader_only_disk_hangs = hang_disk(Leader), "The leader's only disk hangs")
+        .with(Equipment::Disks).reported_as("").sick(),
+    incident!(leader_disk_hangs = hang_busy_disk(Leader), "The leader's data disk hangs")
+        .with(Equipment::DataDisks).reported_as("").sick(),
+    incident!(leader_full = fill_disk(Leader), "The leader's disk is full").with(Equipment::Disks).reported_as("disk"),
+    incident!(leader_frozen = freeze(Leader), "The leader freezes").reported_as("is down").sick(),
+    incident!(follower_killed = kill(Follower), "A follower is killed").reported_as("is down"),
+    incident!(follower_cut_off = cut_off(Follower), "A follower loses its peers").reported_as("").in_summary(),
+    incident!(follower_mute = drop_sent_packets(Follower), "A follower hears its peers, but cannot answer")
+        .reported_as("").sick(),
+    incident!(follower_deaf = drop_received_packets(Follower), "A follower reaches its peers, but hears nothing")
+        .reported_as("").sick(),
+    incident!(link_cut = cut_link_to_leader(Follower), "A follower loses its link to the leader").reported_as("").sick(),
+    incident!(follower_small_mtu = drop_large_packets(Follower), "A follower's path drops large packets")
+        .reported_as("large packets").sick(),
+    incident!(follower_port_blocked = block_peer_port(Follower), "A follower's peer port is blocked")
+        .reported_as("").sick(),
+    incident!(short_outages = interrupt_links(Follower), "A follower's links are down for 2.5 s, three times").sick(),
+    incident!(follower_slow_disk = slow_syncs(Follower), "A follower's fsyncs take 3 s").reported_as("fsync").sick(),
+    incident!(follower_full = fill_disk(Follower), "A follower's disk is full").with(Equipment::Disks).reported_as("disk"),
+    incident!(follower_frozen = freeze(Follower), "A follower freezes").reported_as("is down").in_summary(),
+    incident!(frozen_behind_proxy = freeze(Follower), "A follower freezes behind `grpc-proxy`")
+        .with(Equipment::GrpcProxy).reported_as("is down").sick(),
+    incident!(frozen_behind_gateway = freeze(Follower), "A follower freezes behind `gateway`")
+        .with(Equipment::Gateway).reported_as("is down").sick(),
+    incident!(restart_cut_off = restart_cut_off(Follower), "A follower restarts without its peers").reported_as(""),
+    incident!(watches_resume, "A follower is killed after 10,000 pods were written"),
     incident!(rolling_restart, "A rolling restart"),
     incident!(standby, "A rolling restart beside a standby").with(Equipment::Autopilot),
     incident!(member_replaced, "A member is replaced"),
     incident!(all_restart, "All restart, and one is unreachable"),
     incident!(name_server_silent, "All restart, and a name server is silent").with(Equipment::PeerNames),
-    incident!(quorum_lost, "The quorum is lost, and writes pile up"),
-    incident!(quorum_lost_longer, "The same, for 25 s"),
+    incident!(quorum_lost, "The quorum is lost, and writes pile up").reported_as("quorum"),
+    incident!(quorum_lost_longer, "The same, for 25 s").reported_as("quorum"),
     incident!(restored_twice, "The cluster is restored twice")
-        .on(&[Target::Etcd, Target::Default, Target::Keyspace])
-        .with(Equipment::Backup),
+        .on(&[Target::Etcd, Target::Default, Target::Keyspace]).with(Equipment::Backup).losing_writes(),
     incident!(put_burst, "100 puts of 1 MB at once"),
     incident!(get_burst, "3,000 gets of 100 KB at once"),
     incident!(overload, "Three times the load that it carries"),
@@ -100,73 +174,8 @@ async fn nothing(_: &mut Scene) {
     sleep(FAULT).await;
 }
 
-async fn leader_killed(scene: &mut Scene) {
-    kill(scene, scene.leader().await).await;
-}
-
-async fn follower_killed(scene: &mut Scene) {
-    kill(scene, scene.follower().await).await;
-}
-
-async fn kill(scene: &mut Scene, member: usize) {
-    scene.cluster.kill9(member);
-    sleep(FAULT).await;
-}
-
-async fn leader_frozen(scene: &mut Scene) {
-    freeze(scene, scene.leader().await).await;
-}
-
-async fn follower_frozen(scene: &mut Scene) {
-    freeze(scene, scene.follower().await).await;
-}
-
-async fn freeze(scene: &mut Scene, member: usize) {
-    scene.cluster.stop(member);
-    sleep(FAULT).await;
-    scene.cluster.cont(member);
-}
-
-async fn leader_cut_off(scene: &mut Scene) {
-    scene.cut_off(scene.leader().await);
-    sleep(FAULT).await;
-}
-
-async fn follower_cut_off(scene: &mut Scene) {
-    scene.cut_off(scene.follower().await);
-    sleep(FAULT).await;
-}
-
-async fn leader_full(scene: &mut Scene) {
-    fill_disk(scene, scene.leader().await).await;
-}
-
-async fn follower_full(scene: &mut Scene) {
-    fill_disk(scene, scene.follower().await).await;
-}
-
-async fn fill_disk(scene: &mut Scene, member: usize) {
-    scene.cluster.fill_disk(member);
-    grow(scene, FAULT).await;
-    scene.cluster.free_disk_space(member);
-}
-
-async fn leader_disk_hangs(scene: &mut Scene) {
-    let _hang = scene.cluster.disk(scene.leader().await).hang().expect("a hung disk");
-    grow(scene, 2 * FAULT).await;
-}
-
-/// Writes 3 MB a second. Otherwise a member's buffers and allocated files would hide a faulty disk for a long time.
-async fn grow(scene: &Scene, length: Duration) {
-    traffic::stream(&traffic::clients(scene), Call::Put(300_000), 10.0, length).await;
-}
-
-async fn restart_cut_off(scene: &mut Scene) {
-    let member = scene.follower().await;
-    scene.cluster.terminate(member).await;
-    scene.cut_off(member);
-    scene.cluster.restart(member);
-    sleep(FAULT).await;
+async fn watches_resume(scene: &mut Scene) {
+    quiet_watches::resume_after_pods(scene).await;
 }
 
 async fn rolling_restart(scene: &mut Scene) {
@@ -249,7 +258,7 @@ async fn flood(clients: &[client::Client]) {
     traffic::stream(clients, Call::Transaction, 3.0 * capacity, FAULT).await;
 }
 
-/// The limit applies to each replica, and the applications together need less than half of it.
+/// The limit applies to each replica, and the applications together stay below it.
 async fn rate_limit(scene: &mut Scene) {
     scene.admin.keyspace_update(KEYSPACE, KeyspaceOptions::new().requests_per_second(100)).await.expect("a limit");
     traffic::stream(&traffic::clients(scene), Call::Get, 600.0, FAULT).await;
@@ -267,5 +276,5 @@ async fn neighbour_floods(scene: &mut Scene) {
 
 async fn backup_hangs(scene: &mut Scene) {
     let _hang = scene.backup_disk.as_ref().expect("a backup").disk.hang().expect("a hung disk");
-    grow(scene, FAULT).await;
+    traffic::grow(scene, FAULT).await;
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
-use super::{Application, Harm, Incident, Kind, Target};
+use super::{Application, CallStats, Harm, Incident, Kind, Target};
 
 /// The harm to one application in one run.
 #[derive(Clone, Debug)]
@@ -14,6 +14,8 @@ pub struct Measurement {
     pub server: String,
     /// What was counted.
     pub harm: Harm,
+    /// See [`Outcome::new_leader_ms`](super::Outcome::new_leader_ms).
+    pub new_leader_ms: Option<u64>,
 }
 
 /// A directory of results.
@@ -35,7 +37,17 @@ impl Results {
     /// # Errors
     /// If the file cannot be written.
     pub fn save(&self, incident: &Incident, target: Target, application: Application, new: &Measurement) -> Result<()> {
-        let mut saved = json!({ "server": new.server, "pause_ms": new.harm.pause_ms });
+        let mut saved =
+            json!({ "server": new.server, "pause_ms": new.harm.pause_ms, "new_leader_ms": new.new_leader_ms });
+        if let Some(CallStats { sent, failed, write_pause_ms, slowest_ms, late_p99_ms }) = new.harm.calls {
+            saved["calls"] = json!({
+                "sent": sent,
+                "failed": failed,
+                "write_pause_ms": write_pause_ms,
+                "slowest_ms": slowest_ms,
+                "late_p99_ms": late_p99_ms,
+            });
+        }
         for kind in Kind::ALL {
             saved[kind.name()] = new.harm.count(kind).into();
         }
@@ -53,7 +65,25 @@ impl Results {
         let saved: Value =
             serde_json::from_slice(&std::fs::read(self.path(incident, target, application)).ok()?).ok()?;
         let counts = Kind::ALL.into_iter().map(|kind| Some((kind, saved[kind.name()].as_u64()?)));
-        let harm = Harm { counts: counts.collect::<Option<_>>()?, pause_ms: saved["pause_ms"].as_u64()? };
-        Some(Measurement { server: saved["server"].as_str()?.to_owned(), harm })
+        let harm = Harm {
+            counts: counts.collect::<Option<_>>()?,
+            pause_ms: saved["pause_ms"].as_u64()?,
+            calls: call_stats(&saved["calls"]),
+        };
+        Some(Measurement {
+            server: saved["server"].as_str()?.to_owned(),
+            harm,
+            new_leader_ms: saved["new_leader_ms"].as_u64(),
+        })
     }
+}
+
+fn call_stats(saved: &Value) -> Option<CallStats> {
+    Some(CallStats {
+        sent: saved["sent"].as_u64()?,
+        failed: saved["failed"].as_u64()?,
+        write_pause_ms: saved["write_pause_ms"].as_u64()?,
+        slowest_ms: saved["slowest_ms"].as_u64()?,
+        late_p99_ms: saved["late_p99_ms"].as_u64(),
+    })
 }

@@ -1,16 +1,26 @@
-//! Instances of a service on the Rust client. They do the same as those in `programs/incidents/go_client.go`.
+//! Instances of a service on the Rust client's `Db`. They do the same as those in `programs/incidents/go`.
 
+use std::cell::Cell;
 use std::path::Path;
 use std::time::Duration;
 
-use futures::future::{join_all, select};
-use quorate_client::{Client, ConnectOptions, Error, WatchOptions};
+use futures::future::join_all;
+use futures::{StreamExt, stream};
+use quorate_client::{Client, ConnectOptions, Db, Error, GetOptions, WatchOptions};
+use serde_json::json;
 use tokio::runtime::Builder;
 use tokio::sync::oneshot;
-use tokio::time::{sleep, timeout};
+use tokio::time::{interval, sleep, timeout};
 
-use super::harm::{Kind, Log};
+use super::calls;
+use super::harm::{Kind, Log, now_us};
+use super::scene::{Scene, USER, tls_options};
+use super::traffic::random_bytes;
+use crate::history::Seen;
 
+const CALL_INTERVAL: Duration = Duration::from_millis(50);
+/// More than fits in one packet.
+const PADDING_BYTES: usize = 2000;
 const INTERVAL: Duration = Duration::from_secs(1);
 const TTL_SECONDS: i64 = 10;
 
@@ -23,23 +33,49 @@ pub(super) struct Service {
 /// Starts the instances, with the client's default options.
 ///
 /// They get a thread of their own, so that the traffic which an incident sends from this process cannot delay them.
-pub(super) fn start(count: usize, endpoints: Vec<String>, log: &Path) -> Service {
+pub(super) fn start(count: usize, scene: &Scene, log: &Path) -> Service {
     let log = Log::create(log);
+    let endpoints = scene.endpoints();
+    let mut options = ConnectOptions::new();
+    if scene.is_secure {
+        let [name, password] = USER;
+        options = options.user(name, password);
+    }
+    if let Some(files) = scene.client_files().filter(|_| endpoints[0].starts_with("https")) {
+        options = options.tls(tls_options(files));
+    }
     let (stop, stopped) = oneshot::channel();
     std::thread::spawn(move || {
-        let instances = (0..count).map(async |index| {
-            let client = Client::connect(&endpoints, ConnectOptions::new()).await.expect("a client");
-            let instance = Instance { client, index, log: &log };
-            tokio::join!(instance.write_and_read(), instance.watch(), instance.hold_lock());
-        });
+        let connect = async |index| {
+            let client = Client::connect(&endpoints, options.clone()).await.expect("a client");
+            Instance { db: client.db(), index, log: &log }
+        };
         let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
-        runtime.block_on(select(join_all(instances), stopped));
+        runtime.block_on(async {
+            let instances = join_all((0..count).map(connect)).await;
+            let tasks = instances
+                .iter()
+                .map(async |instance| tokio::join!(instance.write_and_read(), instance.watch(), instance.hold_lock()));
+            tokio::select! {
+                _ = join_all(tasks) => {}
+                () = call_steadily(&instances) => {}
+                _ = stopped => {}
+            }
+        });
     });
     Service { _stop: stop }
 }
 
+/// Makes the [steady calls](calls), on each instance in turn.
+async fn call_steadily(instances: &[Instance<'_>]) {
+    let last_written = Cell::new(0);
+    let ticks = stream::unfold(interval(CALL_INTERVAL), async |mut ticks| Some((ticks.tick().await, ticks)));
+    let call = |(index, _)| instances[index / 2 % instances.len()].call(index, &last_written);
+    ticks.enumerate().for_each_concurrent(None, call).await;
+}
+
 struct Instance<'a> {
-    client: Client,
+    db: Db,
     index: usize,
     log: &'a Log,
 }
@@ -49,12 +85,38 @@ impl Instance<'_> {
         format!("/rust/key/{}", self.index)
     }
 
+    async fn call(&self, index: usize, last_written: &Cell<usize>) {
+        let is_put = index.is_multiple_of(2);
+        let key = format!("{}rust/{}", calls::PREFIX, if is_put { index } else { last_written.get() });
+        let mut call = json!({ "index": index, "key": key, "start_us": now_us() });
+        self.log.write_line(&format!("call {call}"));
+        let outcome = if is_put {
+            let value = [key.as_bytes(), b" ", &random_bytes(PADDING_BYTES)].concat();
+            self.db.put(&key, value).await.inspect(|_| last_written.set(index)).map(|put| (put.revision, None))
+        } else {
+            self.db.get_with(&key, GetOptions::new()).await.map(|mut got| (got.revision, got.kvs.pop()))
+        };
+        call["end_us"] = now_us().into();
+        match outcome {
+            Ok((revision, found)) => {
+                call["revision"] = revision.into();
+                if let Some(Seen { value, create_revision, mod_revision, version }) = found.map(calls::seen) {
+                    call["seen"] = json!({
+                        "value": value, "create_revision": create_revision, "mod_revision": mod_revision, "version": version
+                    });
+                }
+            }
+            Err(error) => call["error"] = error.to_string().into(),
+        }
+        self.log.write_line(&format!("call {call}"));
+    }
+
     async fn write_and_read(&self) {
         let task = format!("calls-{}", self.index);
         loop {
             let calls = async {
-                self.client.put(self.key(), "value", None).await?;
-                self.client.get(self.key(), None).await
+                self.db.put(self.key(), "value").await?;
+                self.db.get(self.key()).await
             };
             match calls.await {
                 Ok(_) => self.log.served(&task),
@@ -71,7 +133,7 @@ impl Instance<'_> {
         loop {
             let follow = async {
                 let options = WatchOptions::new().start_revision(next_revision);
-                let mut watch = self.client.watch(self.key(), options).await?;
+                let mut watch = self.db.watch(self.key(), options).await?;
                 while let Some(batch) = watch.next().await.transpose()? {
                     next_revision = batch.revision + 1;
                     self.log.served(&task);
@@ -91,7 +153,7 @@ impl Instance<'_> {
     async fn hold_lock(&self) {
         let task = format!("lock-{}", self.index);
         loop {
-            if let Ok(session) = self.client.session(TTL_SECONDS).await
+            if let Ok(session) = self.db.session(TTL_SECONDS).await
                 && let Ok(lock) = session.lock(format!("/rust/lock/{}", self.index)).await
             {
                 let error = loop {

@@ -1,19 +1,27 @@
 //! The cluster of one run, and the roles that its members have for an incident.
 
+use std::net::TcpStream;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use quorate_client::{Client, ConnectOptions, KeyspaceOptions};
-use quorate_testkit::Server;
+use quorate_client::{Client, ConnectOptions, KeyspaceOptions, TlsOptions};
+use quorate_proto::etcdserverpb::{AuthUserAddRequest, AuthUserGrantRoleRequest};
 use quorate_testkit::wait::{WAIT_TIMEOUT, accept_if, eventually};
+use quorate_testkit::{Process, Server, free_address};
 
+use crate::chaos::production::enable_auth;
 use crate::cluster::{Cluster, ClusterSpec};
 use crate::disk::{DISK_MIB, Disk};
 use crate::engines::Engines;
-use crate::tools::{recent_etcd, scratch_dir, skip};
+use crate::tools::{program, recent_etcd, scratch_dir, skip};
+use crate::{client, pki};
 
 /// The named keyspace of the applications.
 pub(super) const KEYSPACE: &str = "app";
+
+/// The name and password with which the applications log in to a secure cluster.
+pub(super) const USER: [&str; 2] = ["app", "secret"];
 
 /// The members that hold the applications' data at first.
 pub(super) const REPLICAS: [usize; 3] = [0, 1, 2];
@@ -91,16 +99,42 @@ pub(super) enum Equipment {
     Autopilot,
     /// A continuous backup on a disk of its own, on Quorate.
     Backup,
+    /// A relay before each peer port, which can delay the traffic.
+    Relays,
+    /// The server's `gateway`, as the only endpoint of the applications.
+    Gateway,
+    /// The server's `grpc-proxy`, as their only endpoint.
+    GrpcProxy,
+}
+
+/// The part that a member plays when an incident begins.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Role {
+    /// See [`Scene::leader`].
+    Leader,
+    /// See [`Scene::follower`].
+    Follower,
 }
 
 /// A cluster whose members have default settings and a network namespace each.
 #[derive(Debug)]
 pub(super) struct Scene {
     pub(super) target: Target,
+    /// Whether all ports require mutual TLS, and authentication is on.
+    pub(super) is_secure: bool,
+    /// The member that the incident happens to, once it is chosen.
+    pub(super) victim: Option<usize>,
+    proxy: Option<Proxy>,
     pub(super) cluster: Cluster,
     /// The operator's client, on the default port.
     pub(super) admin: Client,
     pub(super) backup_disk: Option<BackupDisk>,
+}
+
+#[derive(Debug)]
+struct Proxy {
+    url: String,
+    _process: Process,
 }
 
 /// The disk behind the `file://` URL of a backup.
@@ -128,11 +162,12 @@ impl BackupDisk {
 
 impl Scene {
     /// Starts the cluster. Reports a skip and returns `None` if this machine cannot run it.
-    pub(super) async fn start(target: Target, equipment: Equipment) -> Option<Scene> {
-        let mut spec = spec(target);
+    pub(super) async fn start(target: Target, equipment: Equipment, is_secure: bool) -> Option<Scene> {
+        let mut spec = ClusterSpec { tls: is_secure, ..spec(target) };
         let mut backup_disk = None;
         match equipment {
-            Equipment::Nothing => {}
+            Equipment::Nothing | Equipment::Gateway | Equipment::GrpcProxy => {}
+            Equipment::Relays => spec = spec.with_peer_delay(Duration::ZERO),
             Equipment::Autopilot => spec = spec.quorate_flag(&format!("--join-token={:032x}", rand::random::<u128>())),
             Equipment::Disks => spec = spec.on_disks(),
             Equipment::DataDisks => spec = ClusterSpec { has_separate_wal: true, ..spec.on_disks() },
@@ -148,13 +183,65 @@ impl Scene {
             }
             vec![format!("--join={}", peers.join(",")), format!("--cluster-size={}", peers.len())]
         };
-        let cluster = Cluster::start_server_with_discovery(target.server()?, spec, discovery_flags).await?;
-        let admin = Client::connect(cluster.endpoints(), ConnectOptions::new().timeout(WAIT_TIMEOUT)).await;
-        let scene = Scene { target, cluster, admin: admin.expect("a client"), backup_disk };
+        let server = target.server()?;
+        let cluster = Cluster::start_server_with_discovery(server.clone(), spec, discovery_flags).await?;
+        let mut options = ConnectOptions::new().timeout(WAIT_TIMEOUT);
+        if is_secure {
+            enable_auth(&cluster.client(0)).await.expect("authentication");
+            options = options.tls(tls_options(pki::client_files(cluster.dir(), None)));
+        }
+        let admin = Client::connect(cluster.endpoints(), options).await.expect("a client");
+        let mut scene = Scene { target, is_secure, victim: None, proxy: None, cluster, admin, backup_disk };
         if target.is_named_keyspace() {
             scene.create_keyspace().await;
         }
+        if is_secure {
+            scene.add_user().await;
+        }
+        if matches!(equipment, Equipment::Gateway | Equipment::GrpcProxy) {
+            scene.proxy = Some(scene.start_proxy(&server, equipment));
+        }
         Some(scene)
+    }
+
+    async fn add_user(&self) {
+        let client = self.client(REPLICAS[0], WAIT_TIMEOUT);
+        let [name, password] = USER.map(str::to_owned);
+        let grant = AuthUserGrantRoleRequest { user: name.clone(), role: "root".into() };
+        let user = AuthUserAddRequest { name, password, ..AuthUserAddRequest::default() };
+        client.with_deadline(client.auth().user_add(user)).await.expect("a user");
+        client.with_deadline(client.auth().user_grant_role(grant)).await.expect("a role");
+    }
+
+    /// The gateway passes TLS through. The gRPC proxy uses it only towards the members.
+    fn start_proxy(&self, server: &Server, kind: Equipment) -> Proxy {
+        let address = free_address();
+        let is_gateway = kind == Equipment::Gateway;
+        let mut command = program(server.binary());
+        command.args([if is_gateway { "gateway" } else { "grpc-proxy" }, "start"]);
+        command.args(["--listen-addr", &address, "--endpoints", &self.endpoints().join(",")]);
+        if let Some([ca, cert, key]) = self.client_files().filter(|_| !is_gateway) {
+            command.arg("--cacert").arg(ca).arg("--cert").arg(cert).arg("--key").arg(key);
+        }
+        let process = Process::start(command, self.cluster.dir().join("proxy.log")).expect("a proxy");
+        process.wait_until("the proxy to listen", || TcpStream::connect(&address).is_ok());
+        let scheme = if self.is_secure && is_gateway { "https" } else { "http" };
+        Proxy { url: format!("{scheme}://{address}"), _process: process }
+    }
+
+    fn keyspace(&self) -> Option<&'static str> {
+        self.target.is_named_keyspace().then_some(KEYSPACE)
+    }
+
+    /// The CA's certificate, and the applications' certificate and key, if the cluster is secure.
+    pub(super) fn client_files(&self) -> Option<[PathBuf; 3]> {
+        self.is_secure.then(|| pki::client_files(self.cluster.dir(), self.keyspace()))
+    }
+
+    /// A client of the applications' data on one member, with root's rights.
+    pub(super) fn client(&self, member: usize, deadline: Duration) -> client::Client {
+        let keyspace = self.keyspace().map(str::to_owned);
+        client::Target { keyspace, endpoints: self.cluster.endpoints() }.client(member, deadline)
     }
 
     async fn create_keyspace(&self) {
@@ -171,17 +258,40 @@ impl Scene {
     }
 
     /// The members that the applications connect to.
-    fn entrances(&self) -> [usize; 3] {
+    pub(super) fn entrances(&self) -> [usize; 3] {
         if self.target == Target::NoReplica { FORWARDERS } else { REPLICAS }
     }
 
     /// The URLs that the applications are given.
     pub(super) fn endpoints(&self) -> Vec<String> {
+        if let Some(proxy) = &self.proxy {
+            return vec![proxy.url.clone()];
+        }
         let endpoint = |member| match self.target {
             Target::Etcd | Target::Default => self.cluster.endpoint(member),
             Target::Keyspace | Target::NoReplica => self.cluster.keyspace_endpoint(member, KEYSPACE),
         };
         self.entrances().map(endpoint).into()
+    }
+
+    /// Whether the member list would lead a client to other addresses than [`endpoints`](Self::endpoints).
+    pub(super) fn is_indirect(&self) -> bool {
+        self.proxy.is_some() || self.target == Target::NoReplica
+    }
+
+    pub(super) async fn member_in(&self, role: Role) -> usize {
+        match role {
+            Role::Leader => self.leader().await,
+            Role::Follower => self.follower().await,
+        }
+    }
+
+    pub(super) fn victim(&self) -> usize {
+        self.victim.expect("the incident has a victim")
+    }
+
+    pub(super) fn peers_of(&self, member: usize) -> Vec<usize> {
+        (0..self.cluster.len()).filter(|other| *other != member).collect()
     }
 
     /// The member that leads the applications' data.
@@ -211,8 +321,7 @@ impl Scene {
 
     /// Drops all packets between a member and its peers. Clients still reach it.
     pub(super) fn cut_off(&self, member: usize) {
-        let others: Vec<usize> = (0..self.cluster.len()).filter(|other| *other != member).collect();
-        self.cluster.links().split(&[member], &others).expect("a partition");
+        self.cluster.links().split(&[member], &self.peers_of(member)).expect("a partition");
     }
 
     /// Heals the network, starts the members that are down, and waits until all are ready.
@@ -226,7 +335,12 @@ impl Scene {
         }
         // A standby never becomes ready.
         for member in REPLICAS.into_iter().chain(self.entrances()) {
-            self.cluster.wait_member_ready(member).await;
+            if self.is_secure {
+                // The harness requests `/readyz` without TLS.
+                self.cluster.wait_member_serving(member).await;
+            } else {
+                self.cluster.wait_member_ready(member).await;
+            }
         }
     }
 
@@ -237,6 +351,10 @@ impl Scene {
         })
         .await;
     }
+}
+
+pub(super) fn tls_options([ca, cert, key]: [PathBuf; 3]) -> TlsOptions {
+    TlsOptions::new().ca_file(ca).identity(cert, key)
 }
 
 fn spec(target: Target) -> ClusterSpec {

@@ -51,7 +51,7 @@ impl Call {
 }
 
 /// Bytes that do not compress. They are a part of one pool, because generating each value would slow the sender.
-fn random_bytes(length: usize) -> Bytes {
+pub(super) fn random_bytes(length: usize) -> Bytes {
     static POOL: LazyLock<Bytes> = LazyLock::new(|| {
         let mut pool = vec![0; 2 << 20];
         SmallRng::seed_from_u64(0).fill_bytes(&mut pool);
@@ -61,9 +61,14 @@ fn random_bytes(length: usize) -> Bytes {
     POOL.slice(start..start + length)
 }
 
-/// A connection to each endpoint of the applications.
+/// A connection to each member that the applications use.
 pub(super) fn clients(scene: &Scene) -> Vec<Client> {
-    scene.endpoints().iter().map(|endpoint| Client::new(endpoint, REQUEST_TIMEOUT)).collect()
+    scene.entrances().map(|member| scene.client(member, REQUEST_TIMEOUT)).into()
+}
+
+/// Writes 3 MB a second. Otherwise a member's buffers and allocated files would hide a faulty disk for a long time.
+pub(super) async fn grow(scene: &Scene, length: Duration) {
+    stream(&clients(scene), Call::Put(300_000), 10.0, length).await;
 }
 
 /// Stores the value that [`Call::Get`] reads.

@@ -1,12 +1,16 @@
 //! A sample of `cargo xtask incidents`. It asserts only outcomes that do not depend on the machine's speed.
 
-use quorate_tests::incidents::{self, Application, Incident, Kind, Target};
+use quorate_tests::incidents::{self, Application, Incident, Kind, Outcome, Target};
 
 /// The quorum is lost for longer than a lock's lease, and than Patroni retries. So this also shows that harm is counted.
 async fn applications_notice_a_lost_quorum_and_recover(target: Target) {
     let incident = Incident::find("quorum_lost_longer").unwrap();
     let applications = [Application::Patroni, Application::Rust];
-    let Some(harm) = incidents::run(incident, target, &applications, None).await else { return };
+    let Some(Outcome { harm, violations, .. }) = incidents::run(incident, target, false, &applications, None).await
+    else {
+        return;
+    };
+    assert!(violations.is_empty(), "{violations:?}");
     let [patroni, rust] = applications.map(|application| &harm[&application]);
     assert!(patroni.count(Kind::Demotion) > 0, "{patroni:?}");
     assert!(rust.count(Kind::FailedCall) > 0 && rust.count(Kind::LostLock) > 0, "{rust:?}");

@@ -1,8 +1,9 @@
 //! A TCP relay that adds latency without limiting throughput. It needs neither privileges nor netem.
 
 use std::io;
-use std::sync::Arc;
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::Result;
@@ -21,6 +22,8 @@ const CHUNKS_MAX: usize = 4096;
 #[derive(Clone, Debug, Default)]
 pub struct Delay {
     micros: Arc<AtomicU64>,
+    /// If set, only the connections from and to this host are delayed.
+    only_host: Arc<OnceLock<IpAddr>>,
     /// How long a new connection waits before anything is relayed. Each change closes the open ones.
     set_up: watch::Sender<Duration>,
 }
@@ -31,13 +34,22 @@ impl Delay {
         self.micros.store(delay.as_micros() as u64, Relaxed);
     }
 
+    /// Spares the connections that neither come from `host` nor go to it.
+    ///
+    /// # Panics
+    /// If it is called twice.
+    pub fn limit_to(&self, host: IpAddr) {
+        self.only_host.set(host).expect("a delay is limited once");
+    }
+
     /// Closes all connections, and holds each new one up for `set_up`.
     pub fn reconnect(&self, set_up: Duration) {
         self.set_up.send_replace(set_up);
     }
 
-    fn get(&self) -> Duration {
-        Duration::from_micros(self.micros.load(Relaxed))
+    fn between(&self, hosts: [IpAddr; 2]) -> Duration {
+        let is_spared = self.only_host.get().is_some_and(|host| !hosts.contains(host));
+        if is_spared { Duration::ZERO } else { Duration::from_micros(self.micros.load(Relaxed)) }
     }
 }
 
@@ -88,22 +100,25 @@ async fn relay(mut inbound: TcpStream, target: String, delay: Delay) -> io::Resu
     let mut outbound = TcpStream::connect(target).await?;
     inbound.set_nodelay(true)?;
     outbound.set_nodelay(true)?;
+    let hosts = [inbound.peer_addr()?.ip(), inbound.local_addr()?.ip()];
+    let current_delay = || delay.between(hosts);
     let ((from_client, to_client), (from_server, to_server)) = (inbound.split(), outbound.split());
-    let both_ways =
-        async { tokio::try_join!(copy(from_client, to_server, &delay), copy(from_server, to_client, &delay)) };
+    let both_ways = async {
+        tokio::try_join!(copy(from_client, to_server, current_delay), copy(from_server, to_client, current_delay))
+    };
     tokio::select! {
         outcome = both_ways => outcome.map(drop),
         _ = set_up.changed() => Ok(()),
     }
 }
 
-async fn copy(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, delay: &Delay) -> io::Result<()> {
+async fn copy(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, delay: impl Fn() -> Duration) -> io::Result<()> {
     let (sender, mut in_transit) = mpsc::channel(CHUNKS_MAX);
     let read = async move {
         let mut buffer = vec![0; CHUNK_BYTES];
         // A reset counts as the end of the stream, so that bytes in transit still arrive.
         while let Ok(length @ 1..) = from.read(&mut buffer).await {
-            sender.send((Instant::now() + delay.get(), buffer[..length].to_vec())).await.map_err(io::Error::other)?;
+            sender.send((Instant::now() + delay(), buffer[..length].to_vec())).await.map_err(io::Error::other)?;
         }
         Ok(())
     };

@@ -1,14 +1,8 @@
-// Instances of a service on etcd's Go client. Each holds a lock, watches a key, and writes and reads it every second.
-//
-// The arguments are the number of instances and the endpoints. tests/harness/incidents/harm.rs describes the output.
 package main
 
 import (
 	"context"
 	"fmt"
-	"log"
-	"os"
-	"strconv"
 	"time"
 
 	"go.etcd.io/etcd/clientv3"
@@ -20,10 +14,6 @@ const (
 	callTimeout = 5 * time.Second
 	ttlSeconds  = 10
 )
-
-func report(task, kind string, detail interface{}) {
-	fmt.Printf("event %d %s %s %v\n", time.Now().UnixMilli(), task, kind, detail)
-}
 
 func withTimeout(call func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
@@ -91,20 +81,13 @@ func holdLock(client *clientv3.Client, task, name string) {
 	}
 }
 
-func main() {
-	count, err := strconv.Atoi(os.Args[1])
-	if err != nil {
-		log.Fatal(err)
-	}
+// runService starts instances of a service. Each holds a lock, watches a key, and writes and reads it every second.
+// Together they make the steady calls.
+func runService(count int, endpoints []string) {
+	var clients []*clientv3.Client
 	for i := 0; i < count; i++ {
-		client, err := clientv3.New(clientv3.Config{
-			Endpoints:            os.Args[2:],
-			DialKeepAliveTime:    10 * time.Second,
-			DialKeepAliveTimeout: 3 * time.Second,
-		})
-		if err != nil {
-			log.Fatal(err)
-		}
+		client := connect(endpoints)
+		clients = append(clients, client)
 		key := fmt.Sprint("/go/key/", i)
 		go writeAndRead(client, fmt.Sprint("calls-", i), key)
 		go watch(client, fmt.Sprint("watch-", i), key)
@@ -112,5 +95,5 @@ func main() {
 		// The instances of a real service do not renew at the same moment.
 		time.Sleep(ttlSeconds * time.Second / 3 / time.Duration(count))
 	}
-	select {}
+	callSteadily(clients)
 }
