@@ -70,7 +70,7 @@ pub(super) fn start(count: usize, scene: &Scene, log: &Path) -> Service {
 async fn call_steadily(instances: &[Instance<'_>]) {
     let last_written = Cell::new(0);
     let ticks = stream::unfold(interval(CALL_INTERVAL), async |mut ticks| Some((ticks.tick().await, ticks)));
-    let call = |(index, _)| instances[index / 2 % instances.len()].call(index, &last_written);
+    let call = |(index, _): (usize, _)| instances[index / 2 % instances.len()].call(index, &last_written);
     ticks.enumerate().for_each_concurrent(None, call).await;
 }
 
