@@ -108,7 +108,7 @@ impl Application {
     }
 
     /// Starts the application without waiting for it. Reports a skip and returns `None` if a tool is missing.
-    pub(super) fn start(self, scene: &Scene) -> Option<Running> {
+    pub(super) fn start(self, scene: &Scene, has_steady_calls: bool) -> Option<Running> {
         let dir = scene.cluster.dir();
         let endpoints = scene.endpoints();
         let log = self.log_path(dir);
@@ -118,7 +118,8 @@ impl Application {
         match self {
             Application::Go => {
                 let mut command = Command::new(go_client()?);
-                command.args(["service", &GO_INSTANCES.to_string()]).args(endpoints);
+                let mode = if has_steady_calls { "calls" } else { "service" };
+                command.args([mode, &GO_INSTANCES.to_string()]).args(endpoints);
                 if let Some(files) = scene.client_files() {
                     command.envs(["TLS_CA", "TLS_CERT", "TLS_KEY"].into_iter().zip(files));
                     command.envs(["LOGIN_NAME", "LOGIN_PASSWORD"].into_iter().zip(USER));
@@ -138,7 +139,7 @@ impl Application {
                 command.args([&PATRONI_CLUSTERS.to_string(), members]).args(endpoints);
                 run(command, &log);
             }
-            Application::Rust => service = Some(rust_client::start(RUST_INSTANCES, scene, &log)),
+            Application::Rust => service = Some(rust_client::start(RUST_INSTANCES, has_steady_calls, scene, &log)),
             Application::Burst | Application::Watchers => {}
         }
         Some(Running { application: self, log, processes, _service: service })

@@ -33,8 +33,6 @@ pub struct Incident {
     /// A phrase of the first finding of `check health`, which must also name the victim. `None` checks nothing.
     pub(super) finding: Option<&'static str>,
     pub(super) prominence: Prominence,
-    /// Whether it takes the cluster back to a backup, so that its history cannot be linearizable.
-    pub(super) loses_writes: bool,
     pub(super) cause: Cause,
 }
 
@@ -68,7 +66,6 @@ macro_rules! incident {
             victim: $victim,
             finding: None,
             prominence: Prominence::Applications,
-            loses_writes: false,
             cause: |scene| Box::pin($function(scene)),
         }
     };
@@ -95,16 +92,12 @@ impl Incident {
         Incident { prominence: Prominence::Summary, ..self }
     }
 
-    const fn losing_writes(self) -> Incident {
-        Incident { loses_writes: true, ..self }
-    }
-
     /// The incident of this name.
     pub fn find(name: &str) -> Option<&'static Incident> {
         INCIDENTS.iter().find(|incident| incident.name == name)
     }
 
-    /// Whether it is in the tables about one sick member.
+    /// Whether it is in the tables about one sick member. Only such an incident has [steady calls](super::CallStats).
     pub fn is_sick_member(&self) -> bool {
         self.prominence >= Prominence::SickMember
     }
@@ -159,7 +152,7 @@ pub const INCIDENTS: &[Incident] = &[
     incident!(quorum_lost, "The quorum is lost, and writes pile up").reported_as("quorum"),
     incident!(quorum_lost_longer, "The same, for 25 s").reported_as("quorum"),
     incident!(restored_twice, "The cluster is restored twice")
-        .on(&[Target::Etcd, Target::Default, Target::Keyspace]).with(Equipment::Backup).losing_writes(),
+        .on(&[Target::Etcd, Target::Default, Target::Keyspace]).with(Equipment::Backup),
     incident!(put_burst, "100 puts of 1 MB at once"),
     incident!(get_burst, "3,000 gets of 100 KB at once"),
     incident!(overload, "Three times the load that it carries"),
@@ -258,7 +251,7 @@ async fn flood(clients: &[client::Client]) {
     traffic::stream(clients, Call::Transaction, 3.0 * capacity, FAULT).await;
 }
 
-/// The limit applies to each replica, and the applications together stay below it.
+/// The limit applies to each replica, and the applications together need less than half of it.
 async fn rate_limit(scene: &mut Scene) {
     scene.admin.keyspace_update(KEYSPACE, KeyspaceOptions::new().requests_per_second(100)).await.expect("a limit");
     traffic::stream(&traffic::clients(scene), Call::Get, 600.0, FAULT).await;

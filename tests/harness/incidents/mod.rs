@@ -71,7 +71,7 @@ pub async fn run(
     let mut scene = Scene::start(target, incident.equipment, is_secure).await?;
     let mut running = Vec::new();
     for application in applications.iter().filter(|application| application.can_run(incident, is_secure)) {
-        running.push(application.start(&scene)?);
+        running.push(application.start(&scene, incident.is_sick_member())?);
     }
     eventually("the applications to start", async || all_work(&running, 0)).await;
     sleep(CALM).await;
@@ -115,7 +115,7 @@ pub async fn run(
         let times = format!("began at {start_ms}\nended at {fault_end_ms}\nwas counted until {end_ms}\n");
         std::fs::write(logs.join("incident.log"), victim + &times).expect("a file");
     }
-    let violations = if incident.loses_writes { Vec::new() } else { final_read.violations(history) };
+    let violations = final_read.violations(history);
     Some(Outcome { harm, new_leader_ms: witness.new_leader_ms(), violations, misdiagnosis: witness.misdiagnosis() })
 }
 

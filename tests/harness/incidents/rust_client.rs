@@ -33,7 +33,7 @@ pub(super) struct Service {
 /// Starts the instances, with the client's default options.
 ///
 /// They get a thread of their own, so that the traffic which an incident sends from this process cannot delay them.
-pub(super) fn start(count: usize, scene: &Scene, log: &Path) -> Service {
+pub(super) fn start(count: usize, has_steady_calls: bool, scene: &Scene, log: &Path) -> Service {
     let log = Log::create(log);
     let endpoints = scene.endpoints();
     let mut options = ConnectOptions::new();
@@ -58,7 +58,7 @@ pub(super) fn start(count: usize, scene: &Scene, log: &Path) -> Service {
                 .map(async |instance| tokio::join!(instance.write_and_read(), instance.watch(), instance.hold_lock()));
             tokio::select! {
                 _ = join_all(tasks) => {}
-                () = call_steadily(&instances) => {}
+                () = call_steadily(&instances), if has_steady_calls => {}
                 _ = stopped => {}
             }
         });

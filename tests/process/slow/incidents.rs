@@ -6,11 +6,9 @@ use quorate_tests::incidents::{self, Application, Incident, Kind, Outcome, Targe
 async fn applications_notice_a_lost_quorum_and_recover(target: Target) {
     let incident = Incident::find("quorum_lost_longer").unwrap();
     let applications = [Application::Patroni, Application::Rust];
-    let Some(Outcome { harm, violations, .. }) = incidents::run(incident, target, false, &applications, None).await
-    else {
+    let Some(Outcome { harm, .. }) = incidents::run(incident, target, false, &applications, None).await else {
         return;
     };
-    assert!(violations.is_empty(), "{violations:?}");
     let [patroni, rust] = applications.map(|application| &harm[&application]);
     assert!(patroni.count(Kind::Demotion) > 0, "{patroni:?}");
     assert!(rust.count(Kind::FailedCall) > 0 && rust.count(Kind::LostLock) > 0, "{rust:?}");
@@ -26,4 +24,19 @@ async fn a_lost_quorum_on_etcd() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_quorum_on_a_keyspaces_port() {
     applications_notice_a_lost_quorum_and_recover(Target::Keyspace).await;
+}
+
+mod nightly {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn calls_with_passwords_stay_linearizable_when_the_leader_is_cut_off() {
+        let incident = Incident::find("leader_cut_off").unwrap();
+        let Some(outcome) = incidents::run(incident, Target::Default, true, &[Application::Rust], None).await else {
+            return;
+        };
+        let calls = outcome.harm[&Application::Rust].calls.expect("steady calls");
+        assert!(calls.failed < calls.sent, "{calls:?}");
+        assert!(outcome.violations.is_empty(), "{:?}", outcome.violations);
+    }
 }

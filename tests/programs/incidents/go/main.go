@@ -1,7 +1,7 @@
 // Applications on etcd's Go client. tests/harness/incidents/harm.rs describes the output.
 //
-// The arguments are "service" or "watchers", the number of instances or watches, and the endpoints. For a secure
-// cluster, the environment has TLS_CA, TLS_CERT, TLS_KEY, LOGIN_NAME and LOGIN_PASSWORD.
+// The arguments are the mode (see main), the number of instances or watches, and the endpoints. For a secure cluster,
+// the environment has TLS_CA, TLS_CERT, TLS_KEY, LOGIN_NAME and LOGIN_PASSWORD.
 package main
 
 import (
@@ -47,7 +47,17 @@ func connect(endpoints []string) *clientv3.Client {
 }
 
 func main() {
-	run := map[string]func(int, []string){"service": runService, "watchers": runWatchers}[os.Args[1]]
-	run(must(strconv.Atoi(os.Args[2])), os.Args[3:])
+	count := must(strconv.Atoi(os.Args[2]))
+	endpoints := os.Args[3:]
+	switch mode := os.Args[1]; mode {
+	case "service":
+		startService(count, endpoints)
+	case "calls":
+		callSteadily(startService(count, endpoints))
+	case "watchers":
+		startWatchers(count, endpoints)
+	default:
+		log.Fatal("unknown mode ", mode)
+	}
 	select {}
 }

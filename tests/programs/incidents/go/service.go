@@ -81,9 +81,8 @@ func holdLock(client *clientv3.Client, task, name string) {
 	}
 }
 
-// runService starts instances of a service. Each holds a lock, watches a key, and writes and reads it every second.
-// Together they make the steady calls.
-func runService(count int, endpoints []string) {
+// startService starts instances of a service. Each holds a lock, watches a key, and writes and reads it every second.
+func startService(count int, endpoints []string) []*clientv3.Client {
 	var clients []*clientv3.Client
 	for i := 0; i < count; i++ {
 		client := connect(endpoints)
@@ -95,5 +94,5 @@ func runService(count int, endpoints []string) {
 		// The instances of a real service do not renew at the same moment.
 		time.Sleep(ttlSeconds * time.Second / 3 / time.Duration(count))
 	}
-	callSteadily(clients)
+	return clients
 }

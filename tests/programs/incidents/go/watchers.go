@@ -12,8 +12,8 @@ import (
 // The watches of one client share a stream.
 const watchesPerClient = 4
 
-// runWatchers watches keys whose values are the Unix milliseconds at which they were sent, and reports each delay.
-func runWatchers(count int, endpoints []string) {
+// startWatchers watches keys whose values are the Unix milliseconds at which they were sent, and reports each delay.
+func startWatchers(count int, endpoints []string) {
 	var client *clientv3.Client
 	for i := 0; i < count; i++ {
 		if i%watchesPerClient == 0 {
