@@ -134,7 +134,7 @@ pub(super) struct Scene {
 #[derive(Debug)]
 struct Proxy {
     url: String,
-    _process: Process,
+    process: Process,
 }
 
 /// The disk behind the `file://` URL of a backup.
@@ -220,13 +220,17 @@ impl Scene {
         let mut command = program(server.binary());
         command.args([if is_gateway { "gateway" } else { "grpc-proxy" }, "start"]);
         command.args(["--listen-addr", &address, "--endpoints", &self.endpoints().join(",")]);
+        if !is_gateway {
+            // etcd's proxy dials this address for its health check, and exits if it cannot.
+            command.args(["--advertise-client-url", &address]);
+        }
         if let Some([ca, cert, key]) = self.client_files().filter(|_| !is_gateway) {
             command.arg("--cacert").arg(ca).arg("--cert").arg(cert).arg("--key").arg(key);
         }
         let process = Process::start(command, self.cluster.dir().join("proxy.log")).expect("a proxy");
         process.wait_until("the proxy to listen", || TcpStream::connect(&address).is_ok());
         let scheme = if self.is_secure && is_gateway { "https" } else { "http" };
-        Proxy { url: format!("{scheme}://{address}"), _process: process }
+        Proxy { url: format!("{scheme}://{address}"), process }
     }
 
     fn keyspace(&self) -> Option<&'static str> {
@@ -326,6 +330,9 @@ impl Scene {
 
     /// Heals the network, starts the members that are down, and waits until all are ready.
     pub(super) async fn repair(&mut self) {
+        if let Some(proxy) = &self.proxy {
+            proxy.process.check_running().expect("the proxy has outlasted the incident");
+        }
         self.cluster.links().heal().expect("a healed network");
         for member in 0..self.cluster.len() {
             self.cluster.try_exit(member);
