@@ -9,15 +9,23 @@ from playwright.sync_api import expect
 
 from harness import QUORATE
 from harness.cluster import Cluster
-from harness.console import CHROMIUM, FLAGS, b64, call, fact, link, put, select_keyspace, start_ui, try_put, visit
+from harness.console import (
+    CHROMIUM,
+    FLAGS,
+    b64,
+    call,
+    enable_auth,
+    fact,
+    link,
+    put,
+    select_keyspace,
+    start_ui,
+    try_put,
+    visit,
+)
 from harness.process import run, wait_for
 
 pytestmark = CHROMIUM
-
-
-def enable_auth(cluster):
-    for line in ["user add root:pw", "user grant-role root root", "auth enable"]:
-        cluster.cli(*line.split())
 
 
 @pytest.mark.parametrize("user", [[], pytest.param(["--user=root:pw"], marks=pytest.mark.slow)], ids=["open", "auth"])

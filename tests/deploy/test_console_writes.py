@@ -20,6 +20,7 @@ from harness.console import (
     keyspaces,
     link,
     put,
+    put_many,
     revert,
     selector,
     sign_in,
@@ -102,6 +103,17 @@ def test_a_value_that_does_not_decode_is_saved_only_after_a_question(page, membe
         expect(page.locator("main h1")).to_have_text("Key")
 
 
+def test_a_revert_warns_of_a_damaged_object_behind_many_others(page, member):
+    stored, keys = (KUBERNETES / "lease.bin").read_bytes(), [f"leases/{number:02}" for number in range(60)]
+    put_many(member, keys)
+    revision = put(member, "leases/last", stored[:-1])
+    call(member, "kv/txn", {"success": [{"request_put": {"key": b64(key)}} for key in keys]})
+    put(member, "leases/last", stored)
+    visit(page, member, f"revert/{revision}/leases/")
+    button(page, "Revert 61 keys").click()
+    expect(page.get_by_role("dialog")).to_contain_text("It writes a damaged Kubernetes object to leases/last.")
+
+
 def test_a_new_key_is_checked_and_leaves_no_lease_if_it_fails(page, daemons, work):
     member = Cluster(daemons, work, size=1, flags=lambda _: [*FLAGS, "--max-request-bytes=2000"])
     visit(page, member, "new/config")
@@ -139,6 +151,12 @@ def test_text_keeps_its_line_ends(page, member):
     button(page, "Save").click()
     expect(page.get_by_text("Saved.")).to_be_visible()
     assert get(member, "config") == b"a\r\nc\r\nd\r\n"
+
+    put(member, "json", '{\r\n"a": 1\r\n}\r\n')
+    visit(page, member, "key/json")
+    expect(button(page, "JSON")).to_have_attribute("aria-pressed", "true")
+    link(page, "Edit").click()
+    expect(page.get_by_label("Value")).to_have_value('{\n"a": 1\n}\n')
 
 
 def test_a_form_does_not_write_to_a_later_keyspace_of_the_same_name(page, member):

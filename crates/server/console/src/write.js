@@ -90,8 +90,10 @@ export async function findDamage(current, value) {
     const explanation = "The new value is not valid JSON, so programs that read this key may fail.";
     return { title: "invalid JSON", explanation, detail: syntax };
   }
-  const [before, after] = [await decode(current ?? ""), await decode(value)];
-  if (after.yaml || !(before.yaml || isEncoded(current ?? "") || isEncoded(value))) return null;
+  const after = await decode(value);
+  if (after.yaml) return null;
+  const mustBeObject = isEncoded(value) || isEncoded(current ?? "") || (await decode(current ?? "")).yaml;
+  if (!mustBeObject) return null;
   const explanation =
     "The new value is not a Kubernetes object that can be decoded. One such value makes every list of its kind fail.";
   return { title: "a damaged Kubernetes object", explanation, detail: after.error };

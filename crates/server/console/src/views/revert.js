@@ -11,7 +11,7 @@ import { breadcrumbs, go, link } from "../navigation.js";
 import { applyRevert, batches, BYTES_MAX, checkRevert, clusterName, hasKeys, KEYS_MAX } from "../revert.js";
 import { planRevert, revertCommand } from "../revert.js";
 import { keyOf, revisionBefore } from "../revision.js";
-import { formatSwitch, isJsonDocument, jsonError } from "../value.js";
+import { formatSwitch } from "../value.js";
 import { findDamage } from "../write.js";
 
 /** @import { Outcome, Plan, Point, Scope } from "../revert.js" */
@@ -179,7 +179,8 @@ function showPlan(content, plan, leftOut = []) {
       : "This revert is atomic: if one of its keys changes after this preview, it writes nothing.";
   const revert = action(problems, async () => {
     const details = `${whereAndWhen(plan)} This creates ${count(created)}, changes ${count(changed)} and deletes ${count(deleted)}. `;
-    const damage = await describeDamage(changes);
+    fill(problems, loading());
+    const damage = await describeDamage(changes).finally(() => fill(problems));
     const warning = damage && h("strong", {}, ` ${damage}`);
     const undo = ` Reverting to revision ${count(plan.revision)} undoes it, and every other write since this preview.`;
     if (!(await confirm(`${label}?`, "Revert", details, atomicity, undo, warning))) return;
@@ -234,14 +235,9 @@ function showPlan(content, plan, leftOut = []) {
 /** @type {(change: KeyChange) => KeyChange} */
 const keepLease = ({ before, after }) => ({ before: before && { ...before, lease: after?.lease }, after });
 
-/** @type {(change: KeyChange) => boolean} */
-const breaksJson = ({ before, after }) =>
-  before !== undefined && isJsonDocument(fromWire(after?.value)) && jsonError(fromWire(before.value)) !== null;
-
-/** @type {(changes: KeyChange[]) => Promise<string | undefined>} Decoding takes a request, so it covers one page. */
+/** @type {(changes: KeyChange[]) => Promise<string | undefined>} */
 async function describeDamage(changes) {
-  if (changes.some(breaksJson)) return "It replaces valid JSON with a value that is not.";
-  for (const change of changes.filter(({ before, after }) => before && after).slice(0, PAGE)) {
+  for (const change of changes.filter(({ before, after }) => before && after)) {
     const damage = await findDamage(fromWire(change.after?.value), fromWire(change.before?.value));
     if (damage) return `It writes ${damage.title} to ${preview(keyOf(change))}.`;
   }
