@@ -71,15 +71,16 @@ impl User {
         if call.method.is_streaming() {
             self.login.discard_token();
         }
-        let with_token = |token: Option<HeaderValue>| call.send(token.map(|token| (TOKEN_HEADER, token)));
         let diagnoses = Method::from_path(call.method.grpc_path())
             .is_some_and(|method| method.is_for_outages() && !method.can_write());
         let Some(password) = self.password.clone().filter(|_| diagnoses) else {
-            return self.login.with_token(with_token).await;
+            return self.login.with_token(|token| call.send_token(token)).await;
         };
-        // A login needs a quorum. The password does not, but is expensive to check.
+        // The password is expensive to check, so it is only for outages. A login needs a quorum, and so does a token that
+        // is newer than the state of a restarted member. Neither may keep the page waiting.
+        let with_leader = Call { needs_leader: true, ..call.clone() };
         let impatient = self.login.with_timeout(LOGIN_PATIENCE);
-        match impatient.with_token(with_token).await {
+        match impatient.with_token(|token| with_leader.send_token(token)).await {
             Err(failure) if matches!(failure.code(), Code::Unavailable | Code::DeadlineExceeded) => {
                 call.send(Some((header::AUTHORIZATION, password))).await
             }
@@ -158,7 +159,7 @@ impl Members {
             page_token.is_none() && upstream.keyspace == self.keyspace && method.grpc_path() != AUTHENTICATE;
         match self.user.as_ref().filter(|_| is_by_cli_user) {
             Some(user) => user.send(&call).await,
-            None => call.send(page_token.map(|token| (TOKEN_HEADER, token))).await,
+            None => call.send_token(page_token).await,
         }
     }
 
@@ -184,6 +185,7 @@ impl Members {
 }
 
 /// A call that can be sent more than once.
+#[derive(Clone)]
 struct Call<'a> {
     upstream: &'a Arc<Upstream>,
     budget: &'a Budget,
@@ -193,6 +195,10 @@ struct Call<'a> {
 }
 
 impl Call<'_> {
+    async fn send_token(&self, token: Option<HeaderValue>) -> Result<Responses, Status> {
+        self.send(token.map(|token| (TOKEN_HEADER, token))).await
+    }
+
     async fn send(&self, credentials: Option<(HeaderName, HeaderValue)>) -> Result<Responses, Status> {
         let upstream = Arc::clone(self.upstream);
         let response = upstream.client.forward(&upstream.lane, || Some(self.request(credentials.clone()))).await?;
