@@ -70,6 +70,10 @@ def test_live_changes_are_grouped_by_revision_and_hold_still_under_the_pointer(p
     assert rows.count() == 1
     page.locator("h1").hover()
     expect(rows).to_contain_text(["later", "100 keys under app/"])
+    for number in range(40):
+        put(member, f"busy/{number}", "")
+    expect(rows).to_have_count(42)
+    expect(page.get_by_label("Only deletions")).to_be_in_viewport()
 
 
 def test_leases_are_found_by_key_and_tell_a_holder_from_a_waiter(page, member):

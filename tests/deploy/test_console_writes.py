@@ -252,6 +252,21 @@ def test_a_slow_save_reports_above_the_next_page(page, member, outcome):
     expect(outcomes).to_be_hidden()
 
 
+def test_nothing_can_be_typed_that_a_pending_overwrite_would_drop(page, member):
+    put(member, "mode", "old")
+    visit(page, member, "edit/mode")
+    page.get_by_label("Value").fill("mine")
+    put(member, "mode", "theirs")
+    button(page, "Save").click()
+    request = hold(page, "kv/txn")
+    button(page, "Overwrite").click()
+    route = request()
+    page.get_by_label("Value").press("x")
+    expect(page.get_by_label("Value")).to_have_value("mine")
+    route.continue_()
+    expect(page.get_by_text("Saved.")).to_be_visible()
+
+
 def test_a_retry_after_a_lost_reply_is_no_conflict(page, member):
     visit(page, member, "new/mode")
     page.get_by_label("Value").fill("first")

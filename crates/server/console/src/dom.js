@@ -144,7 +144,8 @@ export function action(problems, work) {
   return async (event) => {
     event.preventDefault();
     if (runningActions.has(work)) return;
-    const source = /** @type {Element} */ (event.currentTarget);
+    const target = /** @type {Element} */ (event.currentTarget);
+    const source = target.closest("form") ?? target;
     const view = source.closest("main > *, #outcomes > *");
     runningActions.add(work);
     source.ariaBusy = "true";
@@ -171,10 +172,10 @@ function showOutcome(view, outcome) {
  * Asks before a destructive action. Cancel has the focus.
  * @param {string} title
  * @param {string} verb
- * @param {Child[]} details
+ * @param {Child[]} paragraphs
  * @returns {Promise<boolean>}
  */
-export function confirm(title, verb, ...details) {
+export function confirm(title, verb, ...paragraphs) {
   return new Promise((resolve) => {
     const close = () => {
       dialog.remove();
@@ -185,7 +186,7 @@ export function confirm(title, verb, ...details) {
       "dialog",
       { "aria-label": title, close },
       h("h2", {}, title),
-      h("p", {}, ...details),
+      ...present(paragraphs).map((paragraph) => h("p", {}, paragraph)),
       h(
         "div",
         { class: "actions" },

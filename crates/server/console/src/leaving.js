@@ -10,8 +10,7 @@ const UNSAVED = "[data-unsaved]";
 export function draftForm(submit, ...children) {
   const input = () => (form.dataset.unsaved = "What you have typed is not saved.");
   // Text that is typed during a save would be dropped when that succeeds.
-  const beforeinput = (/** @type {Event} */ event) =>
-    form.matches("[aria-busy], :has([aria-busy])") && event.preventDefault();
+  const beforeinput = (/** @type {Event} */ event) => form.ariaBusy !== null && event.preventDefault();
   /** @type {HTMLElement} */
   const form = h("form", { class: "card", submit, input, beforeinput }, ...children);
   return form;

@@ -27,6 +27,7 @@ export async function changesView(main, prefix, signal) {
     Value: "half code optional",
     Undo: "optional",
   });
+  list.element.classList.add("feed");
   const [status, problems] = [h("span", { class: "actions" }), h("div")];
   const content = h("div");
   const earlier = h("div");

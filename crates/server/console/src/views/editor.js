@@ -5,6 +5,7 @@ import { escape, fromHex, fromText, fromWire, toHex, toText, unescape } from "..
 import { diffViewer } from "../diff.js";
 import { action, confirm, describe, empty, field, fill, h, heading, loading, notice } from "../dom.js";
 import { count } from "../format.js";
+import { isEncoded } from "../kubernetes.js";
 import { draftForm } from "../leaving.js";
 import { breadcrumbs, finish, link } from "../navigation.js";
 import { compactJson, formatSwitch, indentJson, isJsonDocument, jsonError } from "../value.js";
@@ -82,7 +83,7 @@ async function confirmValue(current, value) {
   const damage = await findDamage(current, value);
   if (damage) {
     const { title, explanation, detail } = damage;
-    return confirm(`Save ${title}?`, "Save anyway", explanation, " ", detail && h("code", {}, detail));
+    return confirm(`Save ${title}?`, "Save anyway", explanation, detail && h("code", {}, detail));
   }
   if (!value.startsWith("k8s:enc:") || !current?.startsWith("k8s:enc:") || value === current) return true;
   return confirm("Save changed ciphertext?", "Save anyway", "The API server cannot decrypt a value that was edited.");
@@ -173,6 +174,9 @@ export async function editView(main, key, signal) {
     link("key", key, "Cancel", "button"),
     h("button", { class: "solid" }, "Save"),
   );
-  fill(main, ...top, draftForm(save(kvs[0]), element, problems, buttons));
+  const advice =
+    isEncoded(fromWire(kvs[0].value)) &&
+    notice("info", "Kubernetes stores this object in a binary format. It is safer to change it with kubectl.");
+  fill(main, ...top, advice, draftForm(save(kvs[0]), element, problems, buttons));
   input.focus();
 }

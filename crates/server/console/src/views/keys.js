@@ -74,8 +74,8 @@ async function deletePrefix(prefix, problems) {
   const counted = await call("kv/range", { ...range, count_only: true });
   if (!counted.count) throw new Error("There are no keys with this prefix.");
   const keys = plural(counted.count, "key");
-  const details = ["This deletes every key that begins with ", h("code", {}, preview(prefix)), "."];
-  if (!(await confirm(`Delete ${keys}?`, `Delete ${keys}`, ...details))) return;
+  const details = h("span", {}, "This deletes every key that begins with ", h("code", {}, preview(prefix)), ".");
+  if (!(await confirm(`Delete ${keys}?`, `Delete ${keys}`, details))) return;
   // The user has agreed only to the keys that were counted.
   const create_revision = String(BigInt(counted.header.revision) + 1n);
   const { header, succeeded, responses } = await call("kv/txn", {

@@ -49,6 +49,14 @@ function sections({ keyspaces = [], users = [], clients = [], prefixes = [], pro
   return [...warnings, ...lists.flatMap(([title, sources]) => (sources.length ? ranking(title, sources, rate) : []))];
 }
 
+/** @type {(name: Bytes) => HTMLElement} */
+function sourceName(name) {
+  if (name === "") return h("span", { class: "muted" }, "Other keys");
+  // A request for every key starts at this one.
+  if (name === "\0") return h("span", { class: "muted" }, "All keys");
+  return h("span", { class: "code" }, preview(name));
+}
+
 /** @type {(title: string, sources: LoadSource[], rate: Rate) => HTMLElement} */
 function ranking(title, sources, rate) {
   const rates = { "Requests/s": "number rate", "Bytes/s": "number rate", "Time/s": "number rate" };
@@ -56,8 +64,7 @@ function ranking(title, sources, rate) {
   const list = table({ [title]: "wide", ...(!isTotal && { Keyspace: "optional" }), ...rates });
   const largest = [...sources].sort((a, b) => Number(b[rate] ?? 0) - Number(a[rate] ?? 0)).slice(0, ROWS);
   for (const source of largest) {
-    const label = isTotal ? source.keyspace : preview(fromWire(source.name));
-    const name = label ? h("span", { class: "code" }, label) : h("span", { class: "muted" }, "Other keys");
+    const name = isTotal ? h("span", { class: "code" }, source.keyspace) : sourceName(fromWire(source.name));
     list.body.append(
       list.row(
         name,

@@ -178,12 +178,11 @@ function showPlan(content, plan, leftOut = []) {
         "A key that changes after this preview is left alone."
       : "This revert is atomic: if one of its keys changes after this preview, it writes nothing.";
   const revert = action(problems, async () => {
-    const details = `${whereAndWhen(plan)} This creates ${count(created)}, changes ${count(changed)} and deletes ${count(deleted)}. `;
-    fill(problems, loading());
-    const damage = await describeDamage(changes).finally(() => fill(problems));
-    const warning = damage && h("strong", {}, ` ${damage}`);
-    const undo = ` Reverting to revision ${count(plan.revision)} undoes it, and every other write since this preview.`;
-    if (!(await confirm(`${label}?`, "Revert", details, atomicity, undo, warning))) return;
+    const counts = `This creates ${count(created)}, changes ${count(changed)} and deletes ${count(deleted)}.`;
+    const damage = await describeDamage(changes);
+    const warning = damage && h("strong", {}, damage);
+    const undo = `Reverting to revision ${count(plan.revision)} undoes it, and every other write since this preview.`;
+    if (!(await confirm(`${label}?`, "Revert", warning, whereAndWhen(plan), counts, `${atomicity} ${undo}`))) return;
     await checkRevert(changes).catch((cause) => {
       throw new Error(`${describe(cause)} Nothing was written.`, { cause });
     });
