@@ -108,7 +108,7 @@ def test_a_page_behind_the_sign_in_form_has_no_watch(page, member):
     expect(page.get_by_text("app/meanwhile").first).to_be_visible()
 
 
-@pytest.mark.parametrize("credential", ["password", "certificate"])
+@pytest.mark.parametrize("credential", ["password", pytest.param("certificate", marks=pytest.mark.slow)])
 def test_signing_out_of_ui_does_not_bring_back_its_user(page, daemons, work, credential):
     flags, tls = [], []
     if credential == "certificate":

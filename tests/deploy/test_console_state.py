@@ -28,7 +28,7 @@ from harness.process import run, wait_for
 pytestmark = CHROMIUM
 
 
-@pytest.mark.parametrize("user", [[], pytest.param(["--user=root:pw"], marks=pytest.mark.slow)], ids=["open", "auth"])
+@pytest.mark.parametrize("user", [pytest.param([], marks=pytest.mark.slow), ["--user=root:pw"]], ids=["open", "auth"])
 def test_ui_shows_the_one_member_that_is_back_after_an_outage(page, daemons, work, user):
     cluster = Cluster(daemons, work)
     wait_for("a write", lambda: try_put(cluster, "key"))
@@ -93,6 +93,7 @@ def test_a_deleted_keyspace_is_not_up_to_date(page, daemons, work):
         expect(stale).to_have_text("Unknown")
 
 
+@pytest.mark.slow
 def test_the_restorable_end_stays_when_the_store_breaks(page, daemons, work):
     member = Cluster(daemons, work, size=1, flags=lambda _: [*FLAGS, f"--backup-url=file://{work}/store/b"])
     visit(page, member, "backup/")
