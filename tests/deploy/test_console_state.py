@@ -9,18 +9,26 @@ from playwright.sync_api import expect
 
 from harness import QUORATE
 from harness.cluster import Cluster
-from harness.console import CHROMIUM, FLAGS, b64, call, fact, link, put, select_keyspace, start_ui, try_put, visit
+from harness.console import (
+    CHROMIUM,
+    FLAGS,
+    b64,
+    call,
+    enable_auth,
+    fact,
+    link,
+    put,
+    select_keyspace,
+    start_ui,
+    try_put,
+    visit,
+)
 from harness.process import run, wait_for
 
 pytestmark = CHROMIUM
 
 
-def enable_auth(cluster):
-    for line in ["user add root:pw", "user grant-role root root", "auth enable"]:
-        cluster.cli(*line.split())
-
-
-@pytest.mark.parametrize("user", [[], pytest.param(["--user=root:pw"], marks=pytest.mark.slow)], ids=["open", "auth"])
+@pytest.mark.parametrize("user", [pytest.param([], marks=pytest.mark.slow), ["--user=root:pw"]], ids=["open", "auth"])
 def test_ui_shows_the_one_member_that_is_back_after_an_outage(page, daemons, work, user):
     cluster = Cluster(daemons, work)
     wait_for("a write", lambda: try_put(cluster, "key"))
@@ -85,6 +93,7 @@ def test_a_deleted_keyspace_is_not_up_to_date(page, daemons, work):
         expect(stale).to_have_text("Unknown")
 
 
+@pytest.mark.slow
 def test_the_restorable_end_stays_when_the_store_breaks(page, daemons, work):
     member = Cluster(daemons, work, size=1, flags=lambda _: [*FLAGS, f"--backup-url=file://{work}/store/b"])
     visit(page, member, "backup/")
