@@ -10,6 +10,7 @@ use anyhow::{Context, Result};
 use quorate_testkit::relay::{Delay, Relay};
 use quorate_testkit::{Process, ProcessCluster, free_address};
 
+use crate::cpu_clock;
 use crate::tls::{self, Credentials};
 
 /// The number of members in a cluster, unless a scenario needs only one.
@@ -73,19 +74,13 @@ impl System {
 pub struct CpuTime(Duration);
 
 impl CpuTime {
-    /// Returns the CPU time of the calling process, with a resolution of 10 ms.
+    /// Returns the CPU time of the calling process.
     pub fn of_this_process() -> Result<CpuTime> {
         CpuTime::of([std::process::id()])
     }
 
     fn of(pids: impl IntoIterator<Item = u32>) -> Result<CpuTime> {
-        let mut ticks = 0;
-        for pid in pids {
-            let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
-            ticks += stat_ticks(&stat).context("unexpected format of /proc/PID/stat")?;
-        }
-        // USER_HZ is 100 on all current Linux architectures, regardless of the kernel's HZ.
-        Ok(CpuTime(Duration::from_millis(ticks * 10)))
+        pids.into_iter().map(cpu_clock::of_process).sum::<Result<_>>().map(CpuTime)
     }
 
     /// Time used since `earlier`.
@@ -204,7 +199,7 @@ impl Cluster {
         self.processes().try_for_each(Process::check_running)
     }
 
-    /// Returns the total CPU time of all members, with a resolution of 10 ms.
+    /// Returns the total CPU time of all members.
     pub fn cpu_time(&self) -> Result<CpuTime> {
         CpuTime::of(self.pids())
     }
@@ -240,16 +235,6 @@ pub fn delay(target: String, round_trip: Duration) -> Result<(Relay, String)> {
     Ok((Relay::start(&address, target, one_way)?, address))
 }
 
-/// `utime + stime` of a `/proc/PID/stat` line.
-fn stat_ticks(stat: &str) -> Option<u64> {
-    // The second field is the process name in parentheses, which may itself contain spaces and parentheses.
-    let (_, fields) = stat.rsplit_once(')')?;
-    let mut fields = fields.split_whitespace().skip(11);
-    let user = fields.next()?;
-    let system = fields.next()?;
-    Some(user.parse::<u64>().ok()? + system.parse::<u64>().ok()?)
-}
-
 /// Parses the value in KiB of one line of `/proc/PID/status`.
 pub(crate) fn status_kib(status: &str, name: &str) -> Option<u64> {
     let line = status.lines().find_map(|line| line.strip_prefix(name))?;
@@ -259,13 +244,6 @@ pub(crate) fn status_kib(status: &str, name: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn cpu_ticks_are_parsed_with_any_process_name() {
-        let stat = "12 (a) b (c) S 1 1 1 0 -1 4194560 100 0 0 0 7 5 3 2 20 0 9 0 100 1000 10";
-        assert_eq!(stat_ticks(stat), Some(12));
-        assert_eq!(stat_ticks("12 (a"), None);
-    }
 
     #[test]
     fn memory_is_read_in_kib() {

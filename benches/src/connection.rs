@@ -8,14 +8,14 @@ use std::net::Ipv4Addr;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use anyhow::{Result, anyhow};
+use anyhow::{Result, anyhow, bail};
 use hyper::body::Incoming;
 use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use quorate_proto::etcdserverpb::{RangeRequest, StatusRequest};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
@@ -135,6 +135,18 @@ pub async fn wait_until_serving(cluster: &Cluster, timeout: Duration) -> Result<
         }
     }
     Ok(())
+}
+
+/// Returns the index of the member that leads.
+pub async fn find_leader(cluster: &Cluster) -> Result<usize> {
+    for (member, port) in cluster.client_ports().iter().enumerate() {
+        let connection = Connection::open_with(*port, cluster.credentials.as_ref()).await?;
+        let status = connection.maintenance().status(StatusRequest::default()).await?.into_inner();
+        if status.header.is_some_and(|header| header.member_id == status.leader) {
+            return Ok(member);
+        }
+    }
+    bail!("the cluster has no leader")
 }
 
 /// Connects to a member, and checks that it serves a linearizable read.

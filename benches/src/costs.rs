@@ -169,8 +169,8 @@ async fn leases(system: &System, amounts: Amounts, dir: &Path) -> Result<()> {
 }
 
 /// Renews every lease once, over [`CLIENTS`] streams with one request in flight on each.
-async fn renew_all(connection: &Connection, leases: usize) -> Result<()> {
-    let streams = (0..CLIENTS).map(|stream| async move {
+pub async fn renew_all(connection: &Connection, leases: usize) -> Result<()> {
+    let streams = (0..CLIENTS.min(leases)).map(|stream| async move {
         let (requests, receiver) = mpsc::channel(1);
         let mut client = LeaseClient::with_origin(connection.clone(), connection.origin());
         requests.send(LeaseKeepAliveRequest { id: stream as i64 + 1 }).await?;

@@ -102,7 +102,12 @@ pub struct ValuePool(Vec<Bytes>);
 impl ValuePool {
     /// Values that do not compress.
     pub fn random(value_bytes: usize) -> Self {
-        let mut all = vec![0; (16_usize << 20).next_multiple_of(value_bytes)];
+        Self::random_for(u64::MAX, value_bytes)
+    }
+
+    /// Like [`ValuePool::random`], with no more values than there are keys.
+    pub fn random_for(keys: u64, value_bytes: usize) -> Self {
+        let mut all = vec![0; (16_usize << 20).div_ceil(value_bytes).min(keys as usize) * value_bytes];
         SmallRng::seed_from_u64(0).fill_bytes(&mut all);
         Self(all.chunks(value_bytes).map(Bytes::copy_from_slice).collect())
     }

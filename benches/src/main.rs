@@ -8,6 +8,7 @@
 //! within a run ([`rounds`]), and the result is the ratio between them ([`report`]). A slow result is never an error.
 //!
 //! [`scenarios`] measures how costs grow with the data, and whether bulk operations stall other clients.
+//! [`sweep`] times every operation once, to find those that are slower than on etcd.
 
 mod api_server;
 mod chart;
@@ -16,6 +17,7 @@ mod commands;
 mod connection;
 mod control_plane;
 mod costs;
+mod cpu_clock;
 mod cpu_limit;
 mod data;
 mod endpoints;
@@ -33,6 +35,7 @@ mod scenarios;
 mod space;
 mod spread;
 mod streams;
+mod sweep;
 mod timed_command;
 mod tls;
 mod workload;

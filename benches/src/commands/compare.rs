@@ -268,7 +268,7 @@ fn find_quorate() -> Result<PathBuf> {
 }
 
 /// Returns the etcd installed by `cargo xtask install-tools`, or else the one in `PATH`.
-fn find_etcd() -> Result<PathBuf> {
+pub fn find_etcd() -> Result<PathBuf> {
     let found = quorate_testkit::recent_etcd("etcd").or_else(|| quorate_testkit::in_path("etcd"));
     found.context("etcd not found; run `cargo xtask install-tools`, or pass --etcd")
 }

@@ -12,6 +12,7 @@ mod index;
 mod nodes;
 mod revert;
 mod space;
+mod sweep;
 mod train;
 mod transfer;
 
@@ -43,6 +44,7 @@ enum Command {
     Nodes(nodes::Args),
     Revert(revert::Args),
     Space(space::Args),
+    Sweep(sweep::Args),
     Train(train::Args),
     Transfer(transfer::Args),
 }
@@ -62,6 +64,7 @@ impl CommandLine {
             Command::Nodes(args) => nodes::run(args)?,
             Command::Revert(args) => revert::run(args)?,
             Command::Space(args) => space::run(args)?,
+            Command::Sweep(args) => sweep::run(args)?,
             Command::Train(args) => train::run(args)?,
             Command::Transfer(args) => transfer::run(args)?,
         }

@@ -3,17 +3,17 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use quorate_proto::authpb::{Permission, permission};
 use quorate_proto::etcdserverpb::auth_client::AuthClient;
 use quorate_proto::etcdserverpb::{
     AuthEnableRequest, AuthRoleAddRequest, AuthRoleGrantPermissionRequest, AuthUserAddRequest,
-    AuthUserGrantRoleRequest, AuthenticateRequest, LeaseGrantRequest, RangeRequest, StatusRequest,
+    AuthUserGrantRoleRequest, AuthenticateRequest, LeaseGrantRequest, RangeRequest,
 };
 
 use super::files;
 use crate::cluster::{Cluster, Network, System};
-use crate::connection::{Connection, wait_until_serving};
+use crate::connection::{Connection, find_leader, wait_until_serving};
 use crate::data::{Data, Layout, ValuePool};
 use crate::figure::Figure;
 
@@ -132,14 +132,7 @@ impl Fixture {
     }
 
     pub async fn connect_to_leader(&self) -> Result<Connection> {
-        for member in 0..self.setup.members {
-            let connection = self.connect(member).await?;
-            let status = connection.maintenance().status(StatusRequest::default()).await?.into_inner();
-            if status.header.is_some_and(|header| header.member_id == status.leader) {
-                return Ok(connection);
-            }
-        }
-        bail!("the cluster has no leader")
+        self.connect(find_leader(&self.cluster).await?).await
     }
 
     /// Kills the members, and waits until they serve again.

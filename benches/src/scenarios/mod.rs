@@ -23,7 +23,7 @@ use tokio::runtime::Runtime;
 
 pub use self::fixture::Options;
 use self::fixture::{Fixture, Setup};
-pub use self::results::Results;
+pub use self::results::{Results, align};
 use crate::cluster::{MEMBERS, Network, System};
 use crate::figure::{self, Figure};
 
@@ -35,8 +35,6 @@ const TIMEOUT: Duration = Duration::from_secs(3600);
 pub enum Scenario {
     /// Memory and disk after loading
     Memory,
-    /// Streaming a snapshot
-    Snapshot,
     /// Restart after SIGKILL
     Restart,
     /// A new member catching up
@@ -79,7 +77,7 @@ impl Scenario {
         use Scenario::*;
         let cluster = Setup { members: MEMBERS, network: Network::Plain, leased: false };
         match self {
-            Memory | Snapshot | Restart | CatchUp | Restore | Cold | Multiplex | Lists | Compaction => {
+            Memory | Restart | CatchUp | Restore | Cold | Multiplex | Lists | Compaction => {
                 Setup { members: 1, ..cluster }
             }
             Floor | Txn | Kubernetes | Delete | Soak => cluster,
@@ -98,7 +96,6 @@ impl Scenario {
         // The load generator has its own threads and runtimes, so scenarios that use it must run outside this one.
         match self {
             Scenario::Memory => block_on(runtime, recovery::memory(fixture)),
-            Scenario::Snapshot => block_on(runtime, recovery::snapshot(fixture)),
             Scenario::Restart => block_on(runtime, recovery::restart(fixture)),
             Scenario::CatchUp => block_on(runtime, recovery::catch_up(fixture)),
             Scenario::Restore => recovery::restore(fixture),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use quorate_proto::etcdserverpb::cluster_client::ClusterClient;
-use quorate_proto::etcdserverpb::{MemberAddRequest, MemberRemoveRequest, RangeRequest, SnapshotRequest};
+use quorate_proto::etcdserverpb::{MemberAddRequest, MemberRemoveRequest, RangeRequest};
 use quorate_testkit::{Member, Process};
 use tokio::time::{Instant, sleep};
 
@@ -19,17 +19,6 @@ pub async fn memory(fixture: &Fixture) -> Result<Vec<Figure>> {
     figures.extend(fixture.usage("loaded")?);
     figures.push(Figure::size("peak RSS", fixture.cluster.peak_rss_bytes()?));
     Ok(figures)
-}
-
-pub async fn snapshot(fixture: &Fixture) -> Result<Vec<Figure>> {
-    let mut maintenance = fixture.connect(0).await?.maintenance();
-    let start = Instant::now();
-    let mut bytes = 0;
-    let mut chunks = maintenance.snapshot(SnapshotRequest::default()).await?.into_inner();
-    while let Some(chunk) = chunks.message().await? {
-        bytes += chunk.blob.len() as u64;
-    }
-    Ok(vec![Figure::time("duration", start.elapsed()), Figure::size("size", bytes)])
 }
 
 pub async fn restart(fixture: &mut Fixture) -> Result<Vec<Figure>> {

@@ -138,7 +138,7 @@ impl Results {
 }
 
 /// Pads the cells to the width of their columns. The first `labels` columns are aligned left, and the rest right.
-fn align(lines: &[Vec<String>], labels: usize) -> String {
+pub fn align(lines: &[Vec<String>], labels: usize) -> String {
     let pad = |(column, cell): (usize, &String)| {
         let width = lines.iter().map(|line| line[column].chars().count()).max().unwrap_or(0);
         if column < labels { format!("{cell:<width$}") } else { format!("{cell:>width$}") }

@@ -92,7 +92,7 @@ fn every_scenario_reports_its_figures_for_both_systems() {
     let Some(servers) = &servers() else { return };
     // The runs mostly wait for elections, so they overlap.
     let runs = [
-        "--sizes=200,1000 --scenarios=memory,snapshot,lists",
+        "--sizes=200,1000 --scenarios=memory,lists",
         "--sizes=600 --scenarios=restart,catch-up,cold,multiplex",
         "--sizes=200 --scenarios=compaction,floor,txn,kubernetes,delete",
         "--sizes=200 --scenarios=revoke,tls",
@@ -111,7 +111,7 @@ fn every_scenario_reports_its_figures_for_both_systems() {
     assert_eq!(
         counts.join(", "),
         "catch-up 2, cold 6, compaction 8, delete 4, floor 6, kubernetes 5, lists 13, memory 4, multiplex 14, \
-         restart 2, revoke 4, snapshot 2, soak 9, tls 15, txn 5, wan 36"
+         restart 2, revoke 4, soak 9, tls 15, txn 5, wan 36"
     );
 
     let find = |scenario: &str, name: &str| {
@@ -123,8 +123,8 @@ fn every_scenario_reports_its_figures_for_both_systems() {
             let figure = find("wan", name);
             assert!(figure["sizes"][0]["values"][system].as_f64() >= Some(8.0), "{figure}");
         }
-        // A snapshot holds the keys and values.
-        let size = find("snapshot", "size");
+        // The disk holds the keys and values.
+        let size = find("memory", "disk loaded");
         assert!(size["sizes"][1]["values"][system].as_f64() >= Some(1000.0 * 256.0 / 1_048_576.0), "{size}");
         assert!(size["growth"][system].is_number() && size["bytes_per_added_key"][system].is_number(), "{size}");
     }
@@ -170,4 +170,16 @@ fn the_training_load_runs_without_errors() {
     command.current_dir(&dir).arg("train").arg(server).args(["--pods=1000", "--seconds=1"]);
     let output = command.output().expect("the benchmark starts");
     assert!(output.status.success(), "{output:?}");
+}
+
+/// A row that fails makes the sweep fail. Pods would only repeat the same requests with other values.
+#[test]
+fn every_row_of_the_sweep_runs() {
+    let Some(server) = std::env::var_os("QUORATE_BIN") else { return skip("QUORATE_BIN") };
+    let Some(etcd) = recent_etcd("etcd") else { return skip("etcd 3.5.30 (cargo xtask install-tools)") };
+    let mut command = Command::new(env!("CARGO_BIN_EXE_quorate-bench"));
+    command.args(["sweep", "--keys=20", "--values=small", "--no-growth", "--bin"]).arg(server).arg("--etcd").arg(etcd);
+    let output = command.output().expect("the benchmark starts");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert!(String::from_utf8_lossy(&output.stdout).contains("rpc KV/Put"), "{output:?}");
 }
