@@ -8,10 +8,10 @@ use std::process::Command;
 use anyhow::{Context, Result, bail};
 
 use crate::architecture::Architecture;
-use crate::cargo::{PUBLISHED, cargo, target_dir, workspace_root};
+use crate::cargo::{target_dir, workspace_root};
 use crate::step::{capture, exec};
 use crate::version::VERSION;
-use crate::{files, licenses, smoke, test};
+use crate::{files, licenses, pgo, smoke, test};
 
 /// The scripts in `deploy/debian`.
 pub const MAINTAINER_SCRIPTS: [&str; 3] = ["postinst", "prerm", "postrm"];
@@ -22,12 +22,13 @@ const COMPLETIONS: [(&str, &str); 3] = [
     ("zsh", "share/zsh/site-functions/_quorate"),
 ];
 
-/// Builds both archives and runs the binary in each. `--dev` packs the unoptimised binary, to test the packaging.
+/// Builds the profile-guided server, packs both archives and runs the binary in each. `--dev` packs the unoptimised
+/// binary, to test the packaging.
 pub fn run(args: &[String]) -> Result<()> {
     let (binary, output) = match args {
         [] => {
-            exec(cargo().args(["build", "--locked", "--profile", PUBLISHED, "--package", "quorate"]))?;
-            (target_dir().join(PUBLISHED).join("quorate"), target_dir().join("dist"))
+            pgo::build_server()?;
+            (pgo::server(), target_dir().join("dist"))
         }
         [flag] if flag == "--dev" => {
             test::build()?;

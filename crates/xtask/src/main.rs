@@ -56,7 +56,7 @@ usage: cargo xtask <command>
   ci [--no-tests]       check formatting, lints and documentation; run both suites and the examples
   integration [--quick] [NAME...]
                         test the files in deploy/ with the real tools (needs root)
-  dist [--dev]          build a tarball and a .deb for this machine in target/dist
+  dist [--dev]          build the profile-guided server, and its tarball and .deb in target/dist
   release [--native] [--dev | --binaries DIR]
                         build every artifact in target/artifacts, for amd64 and arm64 or only this machine;
                         RELEASE_IMAGE names the image repository that the charts use by default

@@ -31,7 +31,7 @@ pub fn server() -> PathBuf {
 
 /// Builds the benchmarks and an instrumented server, trains it, and builds it again.
 pub fn build_server() -> Result<()> {
-    let profdata = fetch_profdata()?;
+    let profdata = find_profdata()?;
     bench::build()?;
     let dir = target_dir().join("pgo");
     // Instrumented build scripts and macros write their counts to this directory, where nothing reads them.
@@ -69,10 +69,18 @@ fn compile(option: &str, path: &Path) -> Result<()> {
     exec(build.args(["build", "--locked", "--package", "quorate", "--profile", PUBLISHED]))
 }
 
-/// The format of the counts changes with LLVM's major version, so the tool must have the compiler's.
-fn fetch_profdata() -> Result<PathBuf> {
-    let versions = capture(Command::new("rustc").current_dir(workspace_root()).args(["--version", "--verbose"]))?;
+/// The format of the counts changes with LLVM's major version, so the tool must have the compiler's. That of rustup's
+/// `llvm-tools` always does.
+fn find_profdata() -> Result<PathBuf> {
+    let rustc = |args: [&str; 2]| capture(Command::new("rustc").current_dir(workspace_root()).args(args));
+    let libraries = rustc(["--print", "target-libdir"])?;
+    let bundled = Path::new(libraries.trim_end()).with_file_name("bin").join("llvm-profdata");
+    if bundled.is_file() {
+        return Ok(bundled);
+    }
+    let versions = rustc(["--version", "--verbose"])?;
     let version = versions.lines().find_map(|line| line.strip_prefix("LLVM version: "));
     let (major, _) = version.and_then(|version| version.split_once('.')).context("rustc names no LLVM version")?;
     tools::fetch_conda_program(&format!("llvm-tools={major}"), &format!("llvm-profdata-{major}"))
+        .context("the profile-guided build needs llvm-profdata; run `rustup component add llvm-tools`")
 }

@@ -45,10 +45,14 @@ fn setup(results: &Results) -> String {
 fn table(table: &Table, results: &Results) -> Result<String> {
     let headings: Vec<_> = table.columns.iter().map(|(heading, ..)| *heading).collect();
     let mut output = format!("| Measurement | {} |\n|---|{}\n", headings.join(" | "), "---|".repeat(headings.len()));
+    let mut failed_rows = Vec::new();
     for (label, benchmark, prefix) in table.rows {
         let Some(result) = results.get(benchmark) else { continue };
         let figures = &result["figures"];
-        output += &format!("| {label}{} |", errors(figures, &format!("{prefix}{}", table.columns[0].1)));
+        let first = format!("{prefix}{}", table.columns[0].1);
+        let subject = first.rsplit_once(": ").map_or(first.as_str(), |(subject, _)| subject);
+        failed_rows.extend(failures(figures, subject).map(|calls| (label, (benchmark, subject.to_owned()), calls)));
+        output += &format!("| {label} |");
         for (_, suffix, kind) in table.columns {
             let name = format!("{prefix}{suffix}");
             let shown = cell(&figures[&name], *kind).with_context(|| format!("`{name}` in {benchmark}.json"))?;
@@ -56,17 +60,23 @@ fn table(table: &Table, results: &Results) -> Result<String> {
         }
         output.push('\n');
     }
+    let is_one_run = failed_rows.len() == table.rows.len() && failed_rows.windows(2).all(|pair| pair[0].1 == pair[1].1);
+    match failed_rows.first() {
+        Some((_, _, calls)) if is_one_run => output += &format!("\nThese figures leave out {calls}.\n"),
+        _ => output.extend(failed_rows.iter().map(|(label, _, calls)| format!("\n\"{label}\" leaves out {calls}.\n"))),
+    }
     Ok(output)
 }
 
-/// A note on the requests that failed while a figure was measured, because rates and latencies leave them out.
-fn errors(figures: &Value, name: &str) -> String {
-    let subject = name.rsplit_once(": ").map_or(name, |(subject, _)| subject);
-    let note = |system: &str| {
+/// Describes the calls that failed while a subject was measured, because rates and latencies leave them out.
+fn failures(figures: &Value, subject: &str) -> Option<String> {
+    let describe = |(system, name): (&str, &str)| {
         let count: f64 = array(&figures[format!("{subject}: errors")][system]).filter_map(Value::as_f64).sum();
-        if count > 0.0 { format!(" ({count} failed on {system})") } else { String::new() }
+        let calls = if count > 1.0 { "calls" } else { "call" };
+        (count > 0.0).then(|| format!("{} {calls} that failed on {name}", with_commas(count as u64)))
     };
-    ["quorate", "etcd"].map(note).concat()
+    let parts: Vec<_> = [("quorate", "Quorate"), ("etcd", "etcd")].into_iter().filter_map(describe).collect();
+    (!parts.is_empty()).then(|| parts.join(" and "))
 }
 
 fn cell(figure: &Value, kind: Cell) -> Result<String> {
@@ -140,7 +150,8 @@ mod tests {
         let theirs = [("etcd", "put: rate", 20.0), ("etcd", "put: rate", 30.0), ("etcd", "put: errors", 2.0)];
         assert_eq!(
             render(&[ours, theirs].concat()).unwrap(),
-            "| Measurement | Rate | Better |\n|---|---|---|\n| Puts (2 failed on etcd) | 2,005 (25.0) | Quorate |\n"
+            "| Measurement | Rate | Better |\n|---|---|---|\n| Puts | 2,005 (25.0) | Quorate |\n\
+             \n\"Puts\" leaves out 2 calls that failed on etcd.\n"
         );
     }
 
