@@ -163,5 +163,5 @@ pub async fn lock_queue(site: &mut Site, clients: u64) -> Result<()> {
         anyhow::Ok(client_of(0).unlock(first).await?)
     };
     let waiter = async |client: u64| anyhow::Ok(client_of(client).unlock(lock(client).await?).await?);
-    futures::try_join!(holder, try_join_all((1..clients).map(&waiter))).map(drop)
+    futures::try_join!(holder, try_join_all((1..clients).map(waiter))).map(drop)
 }

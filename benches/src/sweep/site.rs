@@ -68,6 +68,7 @@ impl Site {
         let mut system = system.clone();
         if row.has_backup {
             system.args.push(format!("--backup-url={}", archive_url(dir.path())));
+            system.args.push("--backup-revert-without-auth".to_owned());
         }
         let cluster = Cluster::start_with(&system, dir.path(), row.members, Network::Plain)?;
         wait_until_serving(&cluster, PATIENCE).await?;

@@ -107,7 +107,6 @@ fn own_administration() -> Vec<Row> {
     vec![
         once("top --once"),
         repeated("events"),
-        repeated("check quorum").on_three_members(),
         repeated("check restart").on_three_members(),
         once("apply --file roles.yaml"),
         repeated("keyspace create {name}"),

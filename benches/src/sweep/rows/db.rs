@@ -10,12 +10,12 @@ use serde_json::Value;
 use super::preparations::{CALLS, VERSIONS};
 use crate::sweep::row::{Row, Step, db};
 
-/// A step from an expression that may await and use `?`. Its value is dropped.
+/// A step from an expression that may await and use `?`.
 macro_rules! call {
     (|$db:pat_param, $at:pat_param| $body:expr) => {
         db(|$db, $at| {
             Box::pin(async move {
-                let _ = $body;
+                $body;
                 Ok(())
             })
         })
