@@ -26,6 +26,8 @@ pub enum Exit {
     Interrupted,
     /// `apply --check` found a difference.
     Differs,
+    /// The condition of a `put` or a `del` does not hold.
+    Conflict,
     /// Missing, extra or malformed arguments.
     BadArguments,
     /// The exit code of the command that `lock` ran.
@@ -44,6 +46,7 @@ impl Exit {
             Exit::BadFeature => 4,
             Exit::Interrupted => 5,
             Exit::Differs => 6,
+            Exit::Conflict => 7,
             Exit::BadArguments => 128,
             Exit::Command(code) | Exit::Plugin(code) => code,
         }

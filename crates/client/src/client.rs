@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use crate::lease::SharedStream;
-use crate::store::provider::UpdateQueues;
+use crate::store::provider::{Tracking, UpdateQueues};
 use crate::store::{Db, Store};
 use crate::transport::Transport;
 use crate::watch::HubSender;
@@ -30,6 +30,7 @@ pub struct Client {
     pub(crate) watch_hub: Arc<OnceLock<HubSender>>,
     pub(crate) keep_alives: SharedStream,
     pub(crate) update_queues: UpdateQueues,
+    pub(crate) tracking: Tracking,
 }
 
 impl Client {
@@ -59,6 +60,7 @@ impl Client {
             watch_hub: Arc::default(),
             keep_alives: SharedStream::default(),
             update_queues: UpdateQueues::default(),
+            tracking: Tracking::default(),
         }
     }
 

@@ -36,23 +36,13 @@ pub(crate) type Dialer = dyn Fn(&Endpoint) -> BoxFuture<'static, io::Result<Box<
 #[derive(Debug, Clone)]
 pub(crate) struct Established {
     pub(crate) channel: Channel,
-    liveness: Arc<Liveness>,
+    pub(crate) liveness: Arc<Liveness>,
 }
 
 impl Established {
     /// Whether it accepts new requests.
     pub(crate) fn is_open(&self) -> bool {
         !self.liveness.is_closed()
-    }
-}
-
-/// Completes once the server of `connection` has frozen, and never without a connection. Cancel-safe.
-pub(crate) async fn frozen(connection: Option<&Established>, waiting_since: Instant, options: &ConnectOptions) {
-    match connection {
-        Some(Established { channel, liveness }) => {
-            liveness.frozen(channel, waiting_since, options.ping_timeout / 2).await
-        }
-        None => std::future::pending().await,
     }
 }
 
@@ -120,7 +110,7 @@ impl Connector {
             None => self.endpoint.dial(tls, |socket| socket.set_nodelay(true)).await?,
         };
         let (sender, handshake) = oneshot::channel();
-        let liveness = Arc::new(Liveness::new());
+        let liveness = Arc::new(Liveness::default());
         let stream = Some(ObservedStream::new(stream, sender, liveness.clone()));
         let channel = self.settings.connect_with_connector(SingleUse { stream, liveness: liveness.clone() }).await;
         let handshake = async {

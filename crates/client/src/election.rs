@@ -6,7 +6,6 @@ use tonic::{Code, Status, Streaming};
 
 use crate::error::text;
 use crate::session::{QueueEntry, Session};
-use crate::store::Store;
 use crate::{Client, Compare, Error, Op, PutOptions, Txn};
 
 impl Session {
@@ -64,7 +63,7 @@ impl Leadership {
         let session = self.entry.session();
         let put = PutOptions::new().lease(session.lease());
         let txn = Txn::new().when([self.is_held()]).then([Op::put(self.key(), value, put)]);
-        if session.store.txn(txn).await?.succeeded { Ok(()) } else { Err(self.entry.deleted_error()) }
+        if session.store.write_txn(txn).await?.succeeded { Ok(()) } else { Err(self.entry.deleted_error()) }
     }
 
     /// Waits until the session is lost or the key is deleted, which ends the leadership, and returns the reason.

@@ -58,7 +58,7 @@ impl Health {
         let ejection = EJECTION_MAX.min(EJECTION_MIN * (1 << self.consecutive_failures.min(10)));
         self.consecutive_failures += 1;
         self.is_leader = false;
-        self.ejected_until = Some(Instant::now() + ejection);
+        self.ejected_until = self.ejected_until.max(Some(Instant::now() + ejection));
     }
 }
 

@@ -164,7 +164,7 @@ mod tests {
                 (&[TLS_ALERT, 3, 3, 0, 2, 2, 50], ("Ok(Err(ExpectsTls))", false)),
             ] {
                 let (sender, mut handshake) = oneshot::channel();
-                let mut stream = ObservedStream::new(Box::new(tokio::io::empty()), sender, Arc::new(Liveness::new()));
+                let mut stream = ObservedStream::new(Box::new(tokio::io::empty()), sender, Arc::default());
                 bytes.chunks(size).for_each(|chunk| stream.observe(chunk));
                 assert_eq!((&*format!("{:?}", handshake.try_recv()), stream.liveness.is_closed()), expected);
             }

@@ -34,7 +34,8 @@
 //!   for individual calls with [`Client::with_timeout`].
 //! - **Safe retries.** Reads are retried on other endpoints until the timeout. A write is retried only if it certainly
 //!   was not processed, because the connection failed to open or the server rejected it up front. If a write was sent
-//!   and no response arrived, the call returns [`Error::UnknownOutcome`].
+//!   and no response arrived, [`Db`] asks the cluster what became of it. The methods of [`Client`] return
+//!   [`Error::UnknownOutcome`].
 //! - **Watches** resume after a server failure without gaps or duplicates. See [`Client::watch`].
 //! - **Leases** are renewed in the background, and their loss is reported. See [`Client::lease_keep_alive`].
 //! - **Locks and elections** provide fencing tokens. See [`Client::session`].
@@ -62,6 +63,7 @@ mod kv;
 mod lease;
 mod liveness;
 mod lock;
+mod lookout;
 mod maintenance;
 mod monitor;
 mod options;

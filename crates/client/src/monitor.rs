@@ -18,6 +18,9 @@ use tokio::time::{Instant, sleep, timeout};
 /// The pause between the checks of a server that responds.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
+/// The same, while a caller is [in a hurry](Monitor::hurry).
+const HURRIED_INTERVAL: Duration = Duration::from_millis(150);
+
 /// A check that has taken this long is started again, in case its connection was lost.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -53,6 +56,10 @@ struct Server {
     state: watch::Sender<State>,
     /// Holds a permit if a call has arrived since the last check.
     wanted: Notify,
+    /// Each receiver belongs to a caller in a hurry.
+    hurried: watch::Sender<()>,
+    /// Ends the pause between two checks.
+    hurry_began: Notify,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,7 +79,13 @@ impl Monitor {
         // A single server has nothing to be compared with, and its callers have nowhere else to go.
         let is_compared = names.len() > 1;
         let state = if is_compared { State::Unknown } else { State::Normal };
-        let server = |name| Server { name, state: watch::Sender::new(state), wanted: Notify::new() };
+        let server = |name| Server {
+            name,
+            state: watch::Sender::new(state),
+            wanted: Notify::new(),
+            hurried: watch::Sender::new(()),
+            hurry_began: Notify::new(),
+        };
         let servers: Arc<[Server]> = names.into_iter().map(server).collect();
         let check: Arc<Check> = Arc::new(check);
         let mut checkers = JoinSet::new();
@@ -110,11 +123,42 @@ impl Monitor {
         server.wanted.notify_one();
         while states.changed().await.is_ok() && *states.borrow_and_update() != State::Frozen {}
     }
+
+    /// Keeps checking the server at `index`, and completes once it [is lagging](Self::is_lagging). Cancel-safe.
+    pub(crate) async fn lagging(&self, index: usize) {
+        let server = &self.servers[index];
+        let mut states = server.state.subscribe();
+        server.wanted.notify_one();
+        // The sender outlives this call.
+        let _ = states.wait_for(|state| state.is_lagging()).await;
+    }
+
+    /// Has the server at `index` checked at once and more often, until the result is dropped.
+    pub(crate) fn hurry(&self, index: usize) -> watch::Receiver<()> {
+        let server = &self.servers[index];
+        let hurry = server.hurried.subscribe();
+        server.hurry_began.notify_waiters();
+        hurry
+    }
+}
+
+impl State {
+    fn is_lagging(self) -> bool {
+        matches!(self, Self::Lagging | Self::Frozen)
+    }
 }
 
 impl Server {
     fn is_lagging(&self) -> bool {
-        matches!(*self.state.borrow(), State::Lagging | State::Frozen)
+        self.state.borrow().is_lagging()
+    }
+
+    async fn pause_between_checks(&self) {
+        sleep(HURRIED_INTERVAL).await;
+        let hurry_began = self.hurry_began.notified();
+        if self.hurried.receiver_count() == 0 {
+            let _ = timeout(CHECK_INTERVAL - HURRIED_INTERVAL, hurry_began).await;
+        }
     }
 
     fn is_wanted(&self) -> bool {
@@ -157,7 +201,7 @@ impl Checker {
                 tracing::info!(endpoint = server.name, "member is no longer frozen");
             }
             server.advance(&[State::Unknown, State::Lagging, State::Frozen], State::Normal);
-            sleep(CHECK_INTERVAL).await;
+            server.pause_between_checks().await;
         }
     }
 

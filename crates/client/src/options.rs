@@ -105,8 +105,9 @@ impl ConnectOptions {
     /// Sets the interval between HTTP/2 pings on active connections, and how long to wait for an acknowledgement before
     /// closing the connection. Defaults 10 s and 3 s. Servers reject intervals below 5 s.
     ///
-    /// With several endpoints, a call or a watch that has heard nothing for 750 ms also sends a health check. If the
-    /// server stays silent for half of `timeout`, reads, watches, locks and updates move to another endpoint.
+    /// With several endpoints, a call or a stream that has heard nothing for a tenth of `timeout` also starts health
+    /// checks. If its server stays silent for another 600 ms while others respond, or has lost a leader that they have, it
+    /// moves to another endpoint. Only a write that could not be repeated safely keeps waiting.
     pub fn ping(mut self, interval: Duration, timeout: Duration) -> Self {
         self.ping_interval = interval;
         self.ping_timeout = timeout;

@@ -10,10 +10,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use prost::Message;
 use quorate_endpoint::Backoff;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tonic::client::Grpc;
 use tonic::codegen::tokio_stream::Stream;
 use tonic::metadata::{Ascii, MetadataValue};
@@ -23,17 +24,21 @@ use tonic_prost::{ProstCodec, ProstDecoder};
 
 use crate::auth::{Auth, Token, TokenBackoff};
 use crate::codec::{self, Encoded, Verbatim, encode};
-use crate::connector::frozen;
 use crate::endpoints::{self, Backend, Endpoints, connect_any, prefer_leader};
 use crate::error::{Verdict, classify, is_retryable_read, is_tls_rejection, is_token_error};
+use crate::lookout::Lookout;
 use crate::monitor::Monitor;
 use crate::placement::{Placement, PlacementLookup};
 use crate::selection::{Selection, UnsupportedEndpoints, is_unsupported};
+use crate::store::provider::RequestId;
 use crate::tls::Tls;
 use crate::{ConnectOptions, Error};
 
 /// The minimum time that a read attempt gets before the next endpoint is tried.
 const ATTEMPT_MIN: Duration = Duration::from_millis(200);
+
+/// The longest pause between two rounds over the endpoints, and so the most that a call adds to an election.
+const ROUND_PAUSE_MAX: Duration = Duration::from_millis(200);
 
 /// Request metadata that a member repeats in its response if it is the leader. Calls rotate over the endpoints until
 /// one does, so finding the leader takes no calls of its own.
@@ -42,6 +47,9 @@ const LEADER_METADATA: &str = "quorate-leader";
 /// Request metadata that repeats the endpoint's address. A member trusts a caller on its own machine, and learns from
 /// this whether a proxy there has relayed the call.
 const DIALED_METADATA: &str = "quorate-dialed";
+
+/// Request metadata with the ID of a put or a delete.
+const REQUEST_ID_METADATA: &str = "quorate-request-id";
 
 /// Whether a call is safe to repeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -75,8 +83,9 @@ impl Method {
 
     /// Whether a follower would have to ask the leader.
     fn is_faster_at_leader(self) -> bool {
-        const PATHS: [&str; 5] = [
+        const PATHS: [&str; 6] = [
             "/etcdserverpb.KV/",
+            "/quorate.Tracked/",
             "/etcdserverpb.Lease/",
             "/quorate.v1.Browse/",
             "/quorate.v1.Past/",
@@ -99,6 +108,18 @@ impl Method {
     }
 }
 
+/// What every attempt of a call sends.
+struct Payload {
+    message: Bytes,
+    request_id: Option<RequestId>,
+}
+
+impl Payload {
+    fn of(message: impl Message) -> Self {
+        Self { message: encode(message), request_id: None }
+    }
+}
+
 /// A response, with the endpoint that sent it.
 struct Reply<T> {
     endpoint: Arc<Backend>,
@@ -117,6 +138,8 @@ pub(crate) struct Transport {
     pub(crate) lookups: JoinSet<()>,
     /// Watches the configured endpoints, from the first forwarded request on.
     pub(crate) monitor: OnceLock<Monitor>,
+    /// Watches the endpoints for this client's own calls, from the first slow one on.
+    pub(crate) lookout: Mutex<Option<Arc<Lookout>>>,
 }
 
 impl Transport {
@@ -140,6 +163,7 @@ impl Transport {
             auth,
             lookups: JoinSet::new(),
             monitor: OnceLock::new(),
+            lookout: Mutex::default(),
         })
     }
 
@@ -186,6 +210,7 @@ impl Transport {
             auth: self.auth.clone(),
             lookups: JoinSet::new(),
             monitor: OnceLock::new(),
+            lookout: Mutex::default(),
         }
     }
 
@@ -196,14 +221,26 @@ impl Transport {
         request: impl Message,
         timeout: Duration,
     ) -> Result<Resp, Error> {
-        method.decode(self.unary_encoded(method, encode(request), timeout).await?)
+        method.decode(self.unary_encoded(method, Payload::of(request), timeout).await?)
+    }
+
+    /// Makes a unary call with a request ID in its metadata.
+    pub(crate) async fn unary_with_id<Resp: Message + Default + 'static>(
+        &self,
+        method: Method,
+        request: impl Message,
+        id: RequestId,
+        timeout: Duration,
+    ) -> Result<Resp, Error> {
+        let payload = Payload { request_id: Some(id), ..Payload::of(request) };
+        method.decode(self.unary_encoded(method, payload, timeout).await?)
     }
 
     /// Boxed, because every crate that awaits an unboxed future compiles its own copy of the code.
     fn unary_encoded(
         &self,
         method: Method,
-        request: Bytes,
+        request: Payload,
         timeout: Duration,
     ) -> BoxFuture<'_, Result<Reply<Bytes>, Error>> {
         Box::pin(self.call::<Unary>(method, request, timeout))
@@ -218,7 +255,7 @@ impl Transport {
     ) -> Result<Resp, Error> {
         let token = self.auth.cached().flatten();
         let deadline = Instant::now() + timeout;
-        method.decode(self.call_with::<Unary>(token.as_ref(), method, &encode(request), deadline).await?)
+        method.decode(self.call_with::<Unary>(token.as_ref(), method, &Payload::of(request), deadline).await?)
     }
 
     /// Opens a server-streaming call. `timeout` applies only to opening it.
@@ -228,14 +265,14 @@ impl Transport {
         request: impl Message,
         timeout: Duration,
     ) -> Result<Streaming<Resp>, Error> {
-        Ok(self.call::<ServerStream<Resp>>(method, encode(request), timeout).await?.body)
+        Ok(self.call::<ServerStream<Resp>>(method, Payload::of(request), timeout).await?.body)
     }
 
     /// Makes a call with the current token, and retries with a new token if it is rejected.
     async fn call<K: CallKind>(
         &self,
         method: Method,
-        request: Bytes,
+        request: Payload,
         timeout: Duration,
     ) -> Result<Reply<K::Output>, Error> {
         let deadline = Instant::now() + timeout;
@@ -264,14 +301,20 @@ impl Transport {
         &self,
         token: Option<&Token>,
         method: Method,
-        request: &Bytes,
+        payload: &Payload,
         deadline: Instant,
     ) -> Result<Reply<K::Output>, Error> {
         let mut attempts = Attempts::new(self, method, deadline);
         loop {
             let (endpoint, channel) = attempts.next().await?;
             let until = attempts.attempt_deadline();
-            let mut request = self.request(method, request.clone(), token, K::SENDS_DEADLINE.then_some(until));
+            let mut request = self.request(method, payload.message.clone(), token, K::SENDS_DEADLINE.then_some(until));
+            if let Some(RequestId { sent_after, nonce }) = payload.request_id {
+                let mut id: MetadataValue<Ascii> = format!("{sent_after}:{nonce}").parse().expect("numbers are ASCII");
+                // It is never sent again, so it should not displace other headers in HPACK's table.
+                id.set_sensitive(true);
+                request.metadata_mut().insert(REQUEST_ID_METADATA, id);
+            }
             if attempts.seeks_leader {
                 request.metadata_mut().insert(LEADER_METADATA, MetadataValue::from_static("true"));
             }
@@ -283,7 +326,7 @@ impl Transport {
             // A second attempt on one endpoint waits, because its silence may be that of a slow network.
             let can_fail_over =
                 method.effect != Effect::Write && attempts.endpoints.len() > 1 && !attempts.has_failed(&endpoint);
-            let result = self.response(&endpoint, until, can_fail_over, pin!(attempt)).await;
+            let result = self.response(method, &endpoint, until, can_fail_over, pin!(attempt)).await;
             if attempts.seeks_leader {
                 // After any rejection the others get calls again, because this member alone may be at a limit.
                 endpoint.set_leader(result.as_ref().is_ok_and(|it| it.metadata().contains_key(LEADER_METADATA)));
@@ -294,19 +337,20 @@ impl Transport {
         }
     }
 
-    /// Waits for `attempt` until `deadline`, or with `can_fail_over` only until the endpoint turns out to be frozen.
+    /// Waits for `attempt` until `deadline`, or with `can_fail_over` only until it is time to leave the endpoint.
     async fn response<T>(
         &self,
-        endpoint: &Backend,
+        method: Method,
+        endpoint: &Arc<Backend>,
         deadline: Instant,
         can_fail_over: bool,
         attempt: impl Future<Output = Result<T, Status>>,
     ) -> Result<T, Status> {
-        let connection = can_fail_over.then(|| endpoint.connection.established()).flatten();
         tokio::select! {
             biased;
             result = attempt => result,
-            _ = timeout_at(deadline, frozen(connection.as_ref(), Instant::now(), &self.options)) => Err(timed_out(endpoint)),
+            () = sleep_until(deadline) => Err(timed_out(endpoint)),
+            () = self.time_to_leave(method, endpoint, Instant::now()), if can_fail_over => Err(timed_out(endpoint)),
         }
     }
 
@@ -338,7 +382,7 @@ impl Transport {
             grpc.streaming(request, path(method.path), ProstCodec::default()).await
         };
         let can_fail_over = self.endpoints_for(method).len() > 1;
-        match self.response(&endpoint, deadline, can_fail_over, pin!(opening)).await {
+        match self.response(method, &endpoint, deadline, can_fail_over, pin!(opening)).await {
             Ok(response) => {
                 endpoint.succeeded();
                 Ok((endpoint, response.into_inner()))
@@ -424,7 +468,7 @@ impl Transport {
         if let Some(cached) = self.auth.cached() {
             return Ok(cached);
         }
-        let response = self.call_with::<Unary>(None, METHOD, &encode(login.request()), deadline).await;
+        let response = self.call_with::<Unary>(None, METHOD, &Payload::of(login.request()), deadline).await;
         login.finish(response.and_then(|response| METHOD.decode(response)))
     }
 
@@ -571,7 +615,7 @@ impl<'a> Attempts<'a> {
             tried: Vec::new(),
             failed: Vec::new(),
             unsupported: UnsupportedEndpoints::default(),
-            backoff: Backoff::REQUEST.with_jitter(rand::random()),
+            backoff: Backoff::REQUEST.up_to(ROUND_PAUSE_MAX).with_jitter(rand::random()),
             best_error: None,
         }
     }
@@ -588,7 +632,7 @@ impl<'a> Attempts<'a> {
                 prefer_leader(&mut candidates);
             }
             // Endpoints that failed earlier in this round may recover before a pending connection opens.
-            let until = self.deadline.min(Instant::now() + Backoff::REQUEST.longest());
+            let until = self.deadline.min(Instant::now() + ROUND_PAUSE_MAX);
             match timeout_at(until, connect_any(&candidates, |backend| Ok(backend.open()))).await {
                 Ok(Some((backend, channel))) => {
                     self.tried.push(backend.clone());

@@ -84,6 +84,10 @@ pub fn enabling_command() -> Command {
 }
 
 /// The reply to a tagged transaction that is not executed. It says that the tag succeeded, which no execution would.
-pub fn verdict(was_applied: bool) -> TxnReply {
-    TxnReply { succeeded: was_applied, responses: vec![OpReply::Txn(TxnReply { succeeded: true, responses: vec![] })] }
+///
+/// If the request was applied, the tag has the reply of a put, with the revision of that write. Version 0.4.0 leaves
+/// that out, and its clients ignore it.
+pub fn verdict(applied_at: Option<Revision>) -> TxnReply {
+    let responses = applied_at.map(|revision| OpReply::Put { revision, prev_kv: None }).into_iter().collect();
+    TxnReply { succeeded: applied_at.is_some(), responses: vec![OpReply::Txn(TxnReply { succeeded: true, responses })] }
 }

@@ -116,6 +116,12 @@ pub use snapshot::{
     check_etcd_database, etcd_members, snapshot_status, snapshot_status_with,
 };
 
+/// Directives for `tracing_subscriber::EnvFilter` that hide the warnings of openraft, the consensus library.
+///
+/// Those are meant for its developers, and repeat for as long as a peer is down. The node itself logs what an operator
+/// needs to know. Two of openraft's modules also log an error for each request that a normal shutdown interrupts.
+pub const LOG_FILTER: &str = "openraft=error,openraft::raft::stream_append=off,openraft::raft::raft_inner=off";
+
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
 struct Readme;

@@ -29,6 +29,10 @@ struct Receipt {
 }
 
 impl Receipt {
+    fn applied_at(&self) -> Option<Revision> {
+        self.was_applied.then_some(self.revision)
+    }
+
     fn encode(&self) -> Vec<u8> {
         let mut row = Encoder::default();
         row.i64(self.id.sent_after.get());
@@ -52,12 +56,13 @@ impl Receipt {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Receipts {
     by_number: BTreeMap<u64, Receipt>,
-    outcomes: BTreeMap<RequestId, bool>,
+    /// The revision of each request that was applied.
+    outcomes: BTreeMap<RequestId, Option<Revision>>,
 }
 
 enum Lookup {
     Disabled,
-    Found { was_applied: bool },
+    Found { applied_at: Option<Revision> },
     NeverSeen,
     TooOld,
 }
@@ -78,13 +83,13 @@ impl Receipts {
 
     fn insert(&mut self, number: u64, receipt: Receipt) {
         self.by_number.insert(number, receipt);
-        self.outcomes.insert(receipt.id, receipt.was_applied);
+        self.outcomes.insert(receipt.id, receipt.applied_at());
     }
 
     fn find(&self, id: RequestId, revision: Revision) -> Lookup {
         let Some((number, oldest)) = self.by_number.first_key_value() else { return Lookup::Disabled };
-        if let Some(&was_applied) = self.outcomes.get(&id) {
-            return Lookup::Found { was_applied };
+        if let Some(&applied_at) = self.outcomes.get(&id) {
+            return Lookup::Found { applied_at };
         }
         // Settling adds no revision, so an evicted receipt may share the oldest one's. Those of the current revision
         // are never evicted.
@@ -143,14 +148,14 @@ impl Writer<'_> {
         };
         let is_full = self.generation.system.read().tables.receipts.is_full(self.revision());
         match (tag, self.find_receipt(id)) {
-            (_, Lookup::Found { was_applied }) => Some(verdict(was_applied)),
+            (_, Lookup::Found { applied_at }) => Some(verdict(applied_at)),
             (Tag::Settle(_), Lookup::NeverSeen) if is_full => None,
             (Tag::Enable, Lookup::Disabled) | (Tag::Settle(_), Lookup::NeverSeen) => {
                 self.push_receipt(id, false, time_ms, applied);
-                Some(verdict(false))
+                Some(verdict(None))
             }
             (Tag::Write { .. }, Lookup::TooOld) | (Tag::Enable, Lookup::NeverSeen | Lookup::TooOld) => {
-                Some(verdict(false))
+                Some(verdict(None))
             }
             (Tag::Write { .. }, Lookup::Disabled | Lookup::NeverSeen)
             | (Tag::Settle(_), Lookup::Disabled | Lookup::TooOld) => None,
@@ -196,7 +201,7 @@ mod tests {
             receipts.push(Receipt { id: id(nonce), was_applied: false, revision, time_ms: nonce as u64 * 1000 });
         }
         assert!(receipts.is_full(revision));
-        assert!(matches!(receipts.find(id(1), revision), Lookup::Found { was_applied: false }));
+        assert!(matches!(receipts.find(id(1), revision), Lookup::Found { applied_at: None }));
         receipts.push(Receipt { id: id(-1), was_applied: true, revision: revision.next(), time_ms: u64::MAX });
         assert!(matches!(receipts.find(id(1), revision.next()), Lookup::TooOld));
     }
@@ -212,7 +217,8 @@ mod tests {
         let find = |number| receipts.find(receipt(number, 0).id, Revision::new(140_000));
         let first_kept = 140_000 - COUNT_MIN as i64;
         assert!((0..first_kept).all(|number| matches!(find(number), Lookup::TooOld)));
-        assert!((first_kept..140_000).all(|number| matches!(find(number), Lookup::Found { was_applied: true })));
+        let has_own_revision = |number| matches!(find(number), Lookup::Found { applied_at: Some(revision) } if revision.get() == number + 1);
+        assert!((first_kept..140_000).all(has_own_revision));
         assert!(matches!(find(140_000), Lookup::NeverSeen));
     }
 }

@@ -32,3 +32,4 @@ pub(crate) mod trash;
 pub(crate) mod txn;
 pub(crate) mod user;
 pub(crate) mod watch;
+mod write;

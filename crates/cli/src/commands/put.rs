@@ -2,14 +2,17 @@
 
 use std::ffi::OsString;
 use std::io;
+use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
 use quorate_interop::literal;
+use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{PutRequest, PutResponse};
 use quorate_proto::quorate_v1::PutWithTtlRequest;
 
 use super::browse::failure;
+use super::write::{self, Condition};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::go_compat::parse_int;
@@ -47,6 +50,14 @@ pub struct PutArgs {
     /// Keep the key's current lease
     #[arg(long)]
     ignore_lease: bool,
+
+    /// Write only if the key does not exist; otherwise exit with 7
+    #[arg(long, conflicts_with_all = ["if_revision", "ignore_value", "ignore_lease"])]
+    if_absent: bool,
+
+    /// Write only if the key was last modified at this revision; otherwise exit with 7
+    #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..))]
+    if_revision: Option<i64>,
 }
 
 impl PutArgs {
@@ -55,6 +66,11 @@ impl PutArgs {
         const USAGE: &str = "put command needs 1 argument and input from stdin or 2 arguments";
         if self.ttl.is_some() {
             return Err(CliError::usage("--ttl cannot be used in a transaction; grant a lease and use --lease"));
+        }
+        if self.if_absent || self.if_revision.is_some() {
+            return Err(CliError::usage(
+                "--if-absent and --if-revision cannot be used in a transaction; use a compare",
+            ));
         }
         let key = self.key.ok_or_else(|| CliError::usage(USAGE))?;
         let value = match self.value {
@@ -84,8 +100,18 @@ impl PutArgs {
     /// Writes the key.
     pub async fn run(mut self, context: &Context) -> Result<(), CliError> {
         let ttl = self.ttl.take();
+        let revision = std::mem::take(&mut self.if_absent).then_some(0).or(self.if_revision.take());
         let request = self.request(|| Input::for_request(context.options.max_request_bytes).all())?;
         let client = context.client().await?;
+        // With one endpoint, there is no other member to ask after a lost response.
+        if revision.is_some() || client.endpoints().len() > 1 {
+            let db = match ttl {
+                Some(seconds) => client.db().with_ttl(Duration::from_secs(seconds.unsigned_abs())),
+                None => client.db(),
+            };
+            let condition = revision.map(|revision| Condition { key: request.key.clone(), revision });
+            return write::send(context, &db, Request::RequestPut(request), condition).await;
+        }
         let Some(ttl) = ttl else { return context.print(Reply::Put(&client.kv().put(request).await?)) };
         let mut expiring = PutWithTtlRequest::default();
         expiring.key = request.key;

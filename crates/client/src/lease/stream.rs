@@ -116,16 +116,28 @@ impl Driver {
         let timeout = open_deadline.saturating_duration_since(Instant::now());
         let (endpoint, mut responses) =
             self.transport.bidirectional(Lease::KEEP_ALIVE, ReceiverStream::new(receiver), timeout).await?;
-        self.endpoint.get_or_init(|| endpoint);
+        self.endpoint.get_or_init(|| endpoint.clone());
+        let transport = self.transport.clone();
+        let mut waiting_since = Instant::now();
         loop {
+            let is_waiting = !self.in_flight.is_empty();
             let has_capacity = self.in_flight.len() < RENEWALS_MAX;
             tokio::select! {
                 biased;
                 response = responses.message() => {
                     self.deliver(response?.ok_or_else(|| Status::unavailable("stream ended"))?);
+                    waiting_since = Instant::now();
+                }
+                () = transport.time_to_leave(Lease::KEEP_ALIVE, &endpoint, waiting_since), if is_waiting => {
+                    return Err(Status::deadline_exceeded("the server has stopped responding"));
                 }
                 renewal = self.queued.recv(), if has_capacity => match renewal {
-                    Some(renewal) => self.send(&requests, renewal),
+                    Some(renewal) => {
+                        if !is_waiting {
+                            waiting_since = Instant::now();
+                        }
+                        self.send(&requests, renewal);
+                    }
                     None => return Ok(()),
                 },
             }

@@ -4,18 +4,20 @@
 //! embedded node in a test, and a cluster in production:
 //!
 //! ```
-//! use quorate_client::store::{Compare, Db, Error, Op, Txn};
+//! use quorate_client::store::{Db, Error};
 //!
 //! async fn claim(db: &Db, job: &str, worker: &str) -> Result<bool, Error> {
-//!     let txn = Txn::new().when([Compare::missing(job)]).then([Op::put(job, worker, None)]);
-//!     Ok(db.txn(txn).await?.succeeded)
+//!     Ok(db.create(job, worker).await?.is_applied())
 //! }
 //! ```
 //!
 //! `Db` is built on the [`Store`] trait, which `Client` and `Keyspace` implement too. Those two have methods of their
 //! own with names such as `get`, which Rust prefers to the trait's.
 
+mod bulk;
 mod commit;
+mod conditional;
+mod counter;
 mod db;
 mod encoding;
 #[cfg(feature = "serde")]
@@ -29,17 +31,21 @@ mod mirror;
 pub mod provider;
 mod remote;
 mod scope;
+mod tracked;
 mod transaction;
+mod ttl;
 #[cfg(feature = "serde")]
 mod unknown_fields;
 mod update;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 pub use bytes::Bytes;
 #[cfg(feature = "serde")]
 use serde::{Serialize, de::DeserializeOwned};
 
+pub use self::conditional::Conditional;
 pub use self::db::Db;
 pub use self::encoding::{Decode, Encode, Raw};
 pub use self::items::Items;
@@ -49,7 +55,7 @@ pub use self::leader::LeaderWatch;
 pub use self::mirror::Mirror;
 use self::provider::Provider;
 pub use self::scope::{Entry, Scope, ScopeMirror};
-pub use self::transaction::Transaction;
+pub use self::transaction::{Transaction, TransactionScope};
 pub use crate::{
     Batch, Code, Compare, DeleteOptions, DeleteResponse, Error, Event, EventKind, GetOptions, GetResponse,
     GrantedLease, Is, KeepAlive, KeyValue, KeyVersion, Leadership, LeaseInfo, LockGuard, Op, OpResponse, PutOptions,
@@ -58,7 +64,11 @@ pub use crate::{
 
 /// A [`Store`] of either kind, for struct fields and for choosing at run time. Clones are cheap.
 #[derive(Debug, Clone)]
-pub struct AnyStore(pub(crate) Arc<dyn Provider>);
+pub struct AnyStore(
+    pub(crate) Arc<dyn Provider>,
+    /// See [`Db::with_ttl`].
+    Option<Duration>,
+);
 
 impl Store for AnyStore {
     fn to_any(&self) -> AnyStore {
@@ -239,12 +249,12 @@ pub trait Store: Clone + Send + Sync + 'static {
 
     /// Grants a lease of at least `ttl_seconds`. Attach keys to it with [`PutOptions::lease`].
     fn lease_grant(&self, ttl_seconds: i64) -> impl Future<Output = Result<GrantedLease, Error>> + Send {
-        async move { self.to_any().0.lease_grant(ttl_seconds).await }
+        async move { ttl::grant(&self.to_any(), ttl_seconds).await }
     }
 
     /// Revokes a lease, and deletes its keys in one revision.
     fn lease_revoke(&self, id: i64) -> impl Future<Output = Result<(), Error>> + Send {
-        async move { self.to_any().0.lease_revoke(id).await }
+        async move { ttl::revoke(&self.to_any(), id).await }
     }
 
     /// Returns a lease's remaining TTL and its keys, or `None` if it does not exist.

@@ -17,6 +17,8 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use super::AnyStore;
+pub use super::commit::RequestId;
+pub use super::tracked::Tracking;
 pub use super::update::{Queue, UpdateQueues};
 use crate::error::{Verdict, classify};
 pub use crate::watch::feed::WatchFeed;
@@ -31,6 +33,13 @@ pub trait Provider: Debug + Send + Sync + 'static {
     fn execute_recoverable(&self, request: TxnRequest) -> Outcome<'_, Response> {
         self.execute(Request::RequestTxn(request))
     }
+    /// `None` if single writes should carry no request ID.
+    fn tracking(&self) -> Option<&Tracking>;
+    /// Executes a write with a request ID, if there is a better way than a tag in a transaction. Unless `is_patient`, the
+    /// call gives up early on a member that seems frozen.
+    fn execute_with_id(&self, _request: &Request, _id: RequestId, _is_patient: bool) -> Option<Outcome<'_, Response>> {
+        None
+    }
     /// One page of a key's versions, from `revision` back. 0 is the latest.
     fn history(&self, key: Vec<u8>, revision: i64) -> Outcome<'_, HistoryPage>;
     fn diff(&self, request: DiffRequest) -> Outcome<'_, DiffResponse>;
@@ -39,7 +48,6 @@ pub trait Provider: Debug + Send + Sync + 'static {
     fn revision_at(&self, time_millis: u64) -> Outcome<'_, i64>;
     /// The bytes that can be written before one replica raises NOSPACE. `None` if that is not known.
     fn free_bytes(&self) -> Outcome<'_, Option<u64>>;
-    fn put_with_ttl(&self, key: Vec<u8>, value: Vec<u8>, ttl: Duration) -> Outcome<'_, (PutResponse, GrantedLease)>;
     fn update_queue(&self, key: &[u8]) -> Arc<Queue>;
     fn compact(&self, revision: i64) -> Outcome<'_, ()>;
     fn watch(&self, request: WatchCreateRequest) -> Outcome<'_, Watch>;
@@ -47,6 +55,7 @@ pub trait Provider: Debug + Send + Sync + 'static {
     fn unbroken_watch(&self, request: WatchCreateRequest) -> Outcome<'_, Watch> {
         self.watch(request)
     }
+    /// The caller repeats this and the next after an unknown outcome.
     fn lease_grant(&self, ttl_seconds: i64) -> Outcome<'_, GrantedLease>;
     fn lease_revoke(&self, id: i64) -> Outcome<'_, ()>;
     fn lease_time_to_live(&self, id: i64, with_keys: bool) -> Outcome<'_, LeaseTimeToLiveResponse>;
@@ -93,7 +102,21 @@ impl AnyStore {
 
     #[doc(hidden)]
     pub fn from_provider(provider: impl Provider) -> Self {
-        Self(Arc::new(provider))
+        Self(Arc::new(provider), None)
+    }
+
+    /// Executes a write with this handle's TTL, and finds out its result if the response is lost. A transaction must
+    /// be simple (`tracked::is_simple`) for either.
+    #[doc(hidden)]
+    pub fn write(&self, request: Request) -> Outcome<'_, Response> {
+        Box::pin(super::ttl::write(self, request))
+    }
+
+    pub(crate) async fn write_txn(&self, txn: Txn) -> Result<TxnResponse, Error> {
+        let Response::ResponseTxn(response) = self.write(Request::RequestTxn(txn.request)).await? else {
+            return Err(mismatch());
+        };
+        Ok(response.into())
     }
 
     pub(crate) async fn send_range(self, request: RangeRequest) -> Result<GetResponse, Error> {
@@ -104,15 +127,14 @@ impl AnyStore {
     }
 
     pub(crate) async fn send_put(self, request: PutRequest) -> Result<PutResponse, Error> {
-        let Response::ResponsePut(response) = self.0.execute(Request::RequestPut(request)).await? else {
+        let Response::ResponsePut(response) = self.write(Request::RequestPut(request)).await? else {
             return Err(mismatch());
         };
         Ok(response.into())
     }
 
     pub(crate) async fn send_delete(self, request: DeleteRangeRequest) -> Result<DeleteResponse, Error> {
-        let Response::ResponseDeleteRange(response) = self.0.execute(Request::RequestDeleteRange(request)).await?
-        else {
+        let Response::ResponseDeleteRange(response) = self.write(Request::RequestDeleteRange(request)).await? else {
             return Err(mismatch());
         };
         Ok(response.into())
@@ -133,6 +155,6 @@ impl AnyStore {
     }
 }
 
-fn mismatch() -> Error {
+pub(super) fn mismatch() -> Error {
     Error::unknown_outcome(&Status::internal("the response does not match the request"))
 }

@@ -3,20 +3,23 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::TryFutureExt;
 use futures::future::BoxFuture;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::response_op::Response;
-use quorate_proto::etcdserverpb::{LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, TxnRequest, WatchCreateRequest};
+use quorate_proto::etcdserverpb::{
+    LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseTimeToLiveRequest,
+    LeaseTimeToLiveResponse, TxnRequest, WatchCreateRequest,
+};
 use quorate_proto::quorate_v1::{DiffRequest, DiffResponse, MemberReportRequest, RevisionAtRequest};
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::provider::{HistoryPage, Outcome, Provider, Queue, Renewals};
+use super::provider::{HistoryPage, Outcome, Provider, Queue, Renewals, RequestId, Tracking};
 use super::{AnyStore, Store};
-use crate::browse::whole_seconds;
 use crate::transport::{Effect, Method};
 use crate::watch::Binding;
-use crate::{BrowseOptions, Client, GrantedLease, PutOptions, PutResponse, Watch};
+use crate::{BrowseOptions, Client, GrantedLease, Watch};
 
 impl Store for Client {
     fn to_any(&self) -> AnyStore {
@@ -26,6 +29,10 @@ impl Store for Client {
 
 #[derive(Debug, Clone)]
 struct Remote(Client);
+
+const fn recoverable(path: &'static str) -> Method {
+    Method { path, effect: Effect::RecoverableWrite, needs_leader: true }
+}
 
 impl Provider for Remote {
     fn execute(&self, request: Request) -> Outcome<'_, Response> {
@@ -43,7 +50,7 @@ impl Provider for Remote {
     }
 
     fn execute_recoverable(&self, request: TxnRequest) -> Outcome<'_, Response> {
-        let method = Method { path: "/etcdserverpb.KV/Txn", effect: Effect::RecoverableWrite, needs_leader: true };
+        let method = recoverable("/etcdserverpb.KV/Txn");
         Box::pin(
             async move { self.0.transport.unary(method, request, self.0.timeout).await.map(Response::ResponseTxn) },
         )
@@ -81,19 +88,27 @@ impl Provider for Remote {
         })
     }
 
-    fn put_with_ttl(&self, key: Vec<u8>, value: Vec<u8>, ttl: Duration) -> Outcome<'_, (PutResponse, GrantedLease)> {
-        Box::pin(async move {
-            match self.0.put_with_ttl(key.clone(), value.clone(), ttl, None).await {
-                // etcd needs two calls.
-                Err(error) if error.is_unimplemented() => {
-                    let lease = self.0.lease_grant(whole_seconds(ttl)).await?;
-                    Ok((self.0.put(key, value, PutOptions::new().lease(lease.id)).await?, lease))
-                }
-                outcome => {
-                    outcome.map(|done| (done.put, GrantedLease { id: done.lease, ttl_seconds: done.ttl_seconds }))
-                }
+    fn tracking(&self) -> Option<&Tracking> {
+        Some(&self.0.tracking)
+    }
+
+    /// On these paths, a put or a delete still counts as one. Servers that would ignore the ID do not know them.
+    fn execute_with_id(&self, request: &Request, id: RequestId, is_patient: bool) -> Option<Outcome<'_, Response>> {
+        let Client { transport, timeout, .. } = &self.0;
+        let effect = if is_patient { Effect::Write } else { Effect::RecoverableWrite };
+        let method = |path| Method { effect, ..recoverable(path) };
+        match request {
+            Request::RequestPut(put) => {
+                let call = transport.unary_with_id(method("/quorate.Tracked/Put"), put.clone(), id, *timeout);
+                Some(Box::pin(call.map_ok(Response::ResponsePut)))
             }
-        })
+            Request::RequestDeleteRange(delete) => {
+                let call =
+                    transport.unary_with_id(method("/quorate.Tracked/DeleteRange"), delete.clone(), id, *timeout);
+                Some(Box::pin(call.map_ok(Response::ResponseDeleteRange)))
+            }
+            Request::RequestRange(_) | Request::RequestTxn(_) => None,
+        }
     }
 
     fn update_queue(&self, key: &[u8]) -> Arc<Queue> {
@@ -113,11 +128,15 @@ impl Provider for Remote {
     }
 
     fn lease_grant(&self, ttl_seconds: i64) -> Outcome<'_, GrantedLease> {
-        Box::pin(self.0.lease_grant(ttl_seconds))
+        let method = recoverable("/etcdserverpb.Lease/LeaseGrant");
+        let call = self.0.transport.unary(method, LeaseGrantRequest { ttl: ttl_seconds, id: 0 }, self.0.timeout);
+        Box::pin(call.map_ok(|granted: LeaseGrantResponse| GrantedLease { id: granted.id, ttl_seconds: granted.ttl }))
     }
 
     fn lease_revoke(&self, id: i64) -> Outcome<'_, ()> {
-        Box::pin(self.0.lease_revoke(id))
+        let method = recoverable("/etcdserverpb.Lease/LeaseRevoke");
+        let call = self.0.transport.unary(method, LeaseRevokeRequest { id }, self.0.timeout);
+        Box::pin(call.map_ok(|_: LeaseRevokeResponse| ()))
     }
 
     fn lease_time_to_live(&self, id: i64, with_keys: bool) -> Outcome<'_, LeaseTimeToLiveResponse> {

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use futures::TryStreamExt;
 
 use super::{
-    Db, Decode, DeleteResponse, Encode, Error, EventKind, GetOptions, Items, KeyValue, Mirror, PutOptions, PutResponse,
-    Raw, Store, WatchOptions, items, update,
+    Conditional, Db, Decode, DeleteResponse, Encode, Error, EventKind, GetOptions, Items, KeyValue, Mirror, PutOptions,
+    PutResponse, Raw, Store, WatchOptions, items, update,
 };
 use crate::TtlPutResponse;
 
@@ -64,9 +64,36 @@ impl<E: Decode + 'static> Scope<E> {
         Self { prefix: self.key(prefix).into(), ..self.clone() }
     }
 
+    /// The same scope, with a TTL for the keys that it writes. See [`Db::with_ttl`].
+    #[must_use]
+    pub fn with_ttl(&self, ttl: Duration) -> Self {
+        Self { db: self.db.with_ttl(ttl), ..self.clone() }
+    }
+
+    pub(super) fn ttl(&self) -> Option<Duration> {
+        self.db.ttl()
+    }
+
     /// Reads one value.
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<E::Value>, Error> {
         self.db.get(self.key(key)).await?.map(|kv| E::decode(&kv.key, kv.value)).transpose()
+    }
+
+    /// Reads one value with its revision, for [`put_if`](Self::put_if) and [`delete_if`](Self::delete_if).
+    pub async fn get_entry(&self, key: impl AsRef<[u8]>) -> Result<Option<Entry<E::Value>>, Error> {
+        self.db.get(self.key(key)).await?.map(|kv| self.decode(&kv)).transpose()
+    }
+
+    /// See [`Db::get_many`].
+    pub fn get_many(
+        &self,
+        keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
+    ) -> impl Future<Output = Result<Vec<Option<E::Value>>, Error>> + Send {
+        let keys: Vec<_> = keys.into_iter().map(|key| self.key(key)).collect();
+        async move {
+            let found = self.db.get_many(keys).await?;
+            found.into_iter().map(|kv| kv.map(|kv| E::decode(&kv.key, kv.value)).transpose()).collect()
+        }
     }
 
     /// Writes one value.
@@ -103,6 +130,63 @@ impl<E: Decode + 'static> Scope<E> {
     {
         let key = self.key(key);
         self.db.put_with_ttl(&key, E::encode(&key, value)?, ttl).await
+    }
+
+    /// See [`Db::put_many`]. If a value cannot be encoded, nothing is written.
+    pub fn put_many<V>(
+        &self,
+        pairs: impl IntoIterator<Item = (impl AsRef<[u8]>, V)>,
+    ) -> impl Future<Output = Result<i64, Error>> + Send
+    where
+        E: Encode<V>,
+    {
+        let encoded = pairs.into_iter().map(|(key, value)| {
+            let key = self.key(key);
+            E::encode(&key, &value).map(|value| (key, value))
+        });
+        let encoded: Result<Vec<_>, Error> = encoded.collect();
+        async move { self.db.put_many(encoded?).await }
+    }
+
+    /// Writes a value if its key does not exist.
+    pub async fn create<V: ?Sized>(
+        &self,
+        key: impl AsRef<[u8]>,
+        value: &V,
+    ) -> Result<Conditional<Entry<E::Value>>, Error>
+    where
+        E: Encode<V>,
+    {
+        self.put_if(key, value, 0).await
+    }
+
+    /// Writes a value if its key is still at the [revision of an entry](Entry::revision). See [`Db::put_if`].
+    pub async fn put_if<V: ?Sized>(
+        &self,
+        key: impl AsRef<[u8]>,
+        value: &V,
+        revision: i64,
+    ) -> Result<Conditional<Entry<E::Value>>, Error>
+    where
+        E: Encode<V>,
+    {
+        let key = self.key(key);
+        self.db.put_if(&key, E::encode(&key, value)?, revision).await?.decode(|kv| self.decode(&kv))
+    }
+
+    /// Deletes a key if it is still at the [revision of an entry](Entry::revision).
+    pub async fn delete_if(&self, key: impl AsRef<[u8]>, revision: i64) -> Result<Conditional<Entry<E::Value>>, Error> {
+        self.db.delete_if(self.key(key), revision).await?.decode(|kv| self.decode(&kv))
+    }
+
+    /// Adds to a counter, and returns the new total. See [`Db::add`]. A scope of JSON integers can read it.
+    pub async fn add(&self, key: impl AsRef<[u8]>, amount: i64) -> Result<i64, Error> {
+        self.db.add(self.key(key), amount).await
+    }
+
+    /// See [`Db::renew`].
+    pub async fn renew(&self, key: impl AsRef<[u8]>) -> Result<bool, Error> {
+        self.db.renew(self.key(key)).await
     }
 
     /// Deletes one key.

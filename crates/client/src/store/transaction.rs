@@ -2,17 +2,30 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
-use super::commit::Committer;
-use super::{AnyStore, Compare, Error, GetOptions, GetResponse, Is, Op, PutOptions, Store, Txn};
+use super::commit::{Committer, Verdict};
+use super::{
+    AnyStore, Compare, Decode, Encode, Error, GetOptions, GetResponse, Is, Op, PutOptions, Raw, Scope, Store, Txn, ttl,
+};
 
 /// One run of the closure of [`Db::transact`](super::Db::transact). Its reads see one revision and its own writes.
 #[derive(Debug)]
 pub struct Transaction(Arc<Attempt>);
+
+/// The keys and values of a [`Scope`] within a transaction. Created by [`Transaction::scope`].
+///
+/// # Errors
+/// Each method fails as that of [`Transaction`] does, or with [`Error::InvalidValue`].
+#[derive(Debug)]
+pub struct TransactionScope<E = Raw> {
+    transaction: Transaction,
+    scope: Scope<E>,
+}
 
 #[derive(Debug)]
 struct Attempt {
@@ -25,11 +38,18 @@ struct Attempt {
 #[derive(Debug, Default)]
 struct State {
     reads: BTreeMap<Vec<u8>, Read>,
-    /// `None` deletes the key.
-    writes: BTreeMap<Vec<u8>, Option<Bytes>>,
+    writes: BTreeMap<Vec<u8>, Write>,
     fences: Vec<Compare>,
     /// Whether a read failed because the revision was compacted.
     is_outdated: bool,
+}
+
+#[derive(Debug, Default)]
+struct Write {
+    /// `None` deletes the key.
+    value: Option<Bytes>,
+    /// For a key that has no lease to keep.
+    ttl: Option<Duration>,
 }
 
 /// Both are 0 for a missing key.
@@ -47,7 +67,7 @@ impl Transaction {
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>, Error> {
         let key = key.as_ref();
         if let Some(written) = self.0.state.lock().writes.get(key) {
-            return Ok(written.clone());
+            return Ok(written.value.clone());
         }
         let kv = self.0.read(key).await?.kvs.pop();
         let read = kv.as_ref().map(|kv| Read { mod_revision: kv.mod_revision, lease: kv.lease });
@@ -55,14 +75,20 @@ impl Transaction {
         Ok(kv.map(|kv| kv.value))
     }
 
-    /// Writes a key at the commit. A key that the transaction has already read keeps its lease.
+    /// Writes a key at the commit. A key that the transaction has already read keeps its lease. Any other gets
+    /// the [TTL of the handle](super::Db::with_ttl), if that has one.
     pub fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
-        self.0.state.lock().writes.insert(key.as_ref().to_vec(), Some(Bytes::copy_from_slice(value.as_ref())));
+        self.0.put(key.as_ref().to_vec(), Bytes::copy_from_slice(value.as_ref()), None);
     }
 
     /// Deletes a key at the commit.
     pub fn delete(&self, key: impl AsRef<[u8]>) {
-        self.0.state.lock().writes.insert(key.as_ref().to_vec(), None);
+        self.0.state.lock().writes.insert(key.as_ref().to_vec(), Write::default());
+    }
+
+    /// Reads and writes with the prefix, the encoding and the TTL of `scope`, in this transaction's keyspace.
+    pub fn scope<E>(&self, scope: &Scope<E>) -> TransactionScope<E> {
+        TransactionScope { transaction: Self(self.0.clone()), scope: scope.clone() }
     }
 
     /// Commits only if `condition` holds, such as [`LockGuard::is_held`](super::LockGuard::is_held). Otherwise the call
@@ -91,7 +117,35 @@ impl Transaction {
     }
 }
 
+impl<E: Decode + 'static> TransactionScope<E> {
+    /// See [`Transaction::get`].
+    pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<E::Value>, Error> {
+        let key = self.scope.key(key);
+        self.transaction.get(&key).await?.map(|value| E::decode(&key, value)).transpose()
+    }
+
+    /// See [`Transaction::put`].
+    pub fn put<V: ?Sized>(&self, key: impl AsRef<[u8]>, value: &V) -> Result<(), Error>
+    where
+        E: Encode<V>,
+    {
+        let key = self.scope.key(key);
+        let value = E::encode(&key, value)?;
+        self.transaction.0.put(key, value.into(), self.scope.ttl());
+        Ok(())
+    }
+
+    /// See [`Transaction::delete`].
+    pub fn delete(&self, key: impl AsRef<[u8]>) {
+        self.transaction.delete(self.scope.key(key));
+    }
+}
+
 impl Attempt {
+    fn put(&self, key: Vec<u8>, value: Bytes, ttl: Option<Duration>) {
+        self.state.lock().writes.insert(key, Write { value: Some(value), ttl: ttl.or(self.store.1) });
+    }
+
     async fn read(&self, key: &[u8]) -> Result<GetResponse, Error> {
         let mut first = None;
         let read_latest = async {
@@ -121,14 +175,19 @@ impl Attempt {
         for (key, read) in &reads {
             txn = txn.when([Compare::mod_revision(key.clone(), Is::Equal, read.mod_revision)]);
         }
-        for (key, value) in &writes {
-            let options = PutOptions::new().lease(reads.get(key).map_or(0, |read| read.lease));
-            txn = txn.then([match value {
+        let kept_lease = |key: &Vec<u8>| reads.get(key).map_or(0, |read| read.lease);
+        let ttls = writes.iter().map(|(key, write)| write.ttl.filter(|_| kept_lease(key) == 0)).collect();
+        let granted = ttl::grant_each(&self.store, ttls).await?;
+        for ((key, write), &granted) in writes.iter().zip(&granted) {
+            let options = PutOptions::new().lease(if granted == 0 { kept_lease(key) } else { granted });
+            txn = txn.then([match &write.value {
                 Some(value) => Op::put(key.clone(), value.clone(), options),
                 None => Op::delete(key.clone(), None),
             }]);
         }
-        if committer.commit(txn, key, revision).await? {
+        let was_applied = committer.commit(txn, key, revision).await.map(|verdict| verdict != Verdict::NotApplied);
+        ttl::discard_unused(&self.store, &granted, was_applied.as_ref().copied()).await;
+        if was_applied? {
             return Ok(true);
         }
         self.check_fences(fences).await.map(|()| false)

@@ -10,8 +10,8 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
-use super::commit::Committer;
-use super::{AnyStore, Compare, Decode, Encode, Error, GetOptions, Is, Op, PutOptions, Store, Txn};
+use super::commit::{Committer, Verdict};
+use super::{AnyStore, Compare, Decode, Encode, Error, GetOptions, Is, KeyValue, Op, PutOptions, Store, Txn, ttl};
 
 /// How often a waiting call checks that its queue moves.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -49,7 +49,7 @@ impl UpdateQueues {
 
 impl Queue {
     /// Gives up if the call in front is stuck in an outage, or is no longer polled. The queue only saves conflicts.
-    async fn wait_for_turn(&self) -> Option<tokio::sync::MutexGuard<'_, ()>> {
+    pub(super) async fn wait_for_turn(&self) -> Option<tokio::sync::MutexGuard<'_, ()>> {
         let mut turn = pin!(self.turn.lock());
         loop {
             let turns_begun = self.turns_begun.load(Relaxed);
@@ -74,6 +74,57 @@ impl Drop for Queue {
     }
 }
 
+/// A key as it was at one revision.
+pub(super) struct Seen {
+    revision: i64,
+    kv: Option<KeyValue>,
+}
+
+/// The result of [`Seen::swap`].
+pub(super) enum Swap {
+    /// With the key's new state, if that is known.
+    Applied(Option<Seen>),
+    Conflict,
+}
+
+impl Seen {
+    pub(super) async fn read(store: &AnyStore, key: &[u8]) -> Result<Self, Error> {
+        let mut read = store.get_with(key, GetOptions::new()).await?;
+        Ok(Self { revision: read.revision, kv: read.kvs.pop() })
+    }
+
+    pub(super) fn value(&self) -> Option<&[u8]> {
+        self.kv.as_ref().map(|kv| &kv.value[..])
+    }
+
+    /// Writes `new`, or with `None` deletes the key, unless it has changed. The key keeps its lease, or else gets the
+    /// handle's TTL.
+    pub(super) async fn swap(
+        self,
+        store: &AnyStore,
+        committer: &mut Committer<'_>,
+        key: &[u8],
+        new: Option<Vec<u8>>,
+    ) -> Result<Swap, Error> {
+        // A missing key has revision 0 and no lease.
+        let current = self.kv.unwrap_or_default();
+        let granted = ttl::grant_for(store, store.1.filter(|_| new.is_some() && current.lease == 0)).await?;
+        let lease = if granted == 0 { current.lease } else { granted };
+        let write = match new.clone() {
+            Some(value) => Op::put(key, value, PutOptions::new().lease(lease)),
+            None => Op::delete(key, None),
+        };
+        let is_unchanged = Compare::mod_revision(key, Is::Equal, current.mod_revision);
+        let outcome = committer.commit(Txn::new().when([is_unchanged]).then([write]), key, self.revision).await;
+        ttl::discard_unused(store, &[granted], outcome.as_ref().map(|verdict| *verdict != Verdict::NotApplied)).await;
+        let Verdict::Applied { revision } = outcome? else { return Ok(Swap::Conflict) };
+        Ok(Swap::Applied(revision.map(|revision| {
+            let kv = new.map(|value| KeyValue { value: value.into(), mod_revision: revision, lease, ..current });
+            Self { revision, kv }
+        })))
+    }
+}
+
 pub(super) async fn run<E: From<Error>>(
     store: AnyStore,
     key: Vec<u8>,
@@ -83,21 +134,12 @@ pub(super) async fn run<E: From<Error>>(
     let queue = store.0.update_queue(&key);
     let _turn = queue.wait_for_turn().await;
     loop {
-        let mut read = store.get_with(key.clone(), GetOptions::new()).await?;
-        let current = read.kvs.pop();
-        let old = current.as_ref().map(|kv| &kv.value[..]);
-        let new = change(old)?;
-        if new.as_deref() == old {
+        let seen = Seen::read(&store, &key).await?;
+        let new = change(seen.value())?;
+        if new.as_deref() == seen.value() {
             return Ok(new);
         }
-        // A missing key has revision 0 and no lease.
-        let current = current.unwrap_or_default();
-        let write = match new.clone() {
-            Some(value) => Op::put(key.clone(), value, PutOptions::new().lease(current.lease)),
-            None => Op::delete(key.clone(), None),
-        };
-        let is_unchanged = Compare::mod_revision(key.clone(), Is::Equal, current.mod_revision);
-        if committer.commit(Txn::new().when([is_unchanged]).then([write]), &key, read.revision).await? {
+        if let Swap::Applied(_) = seen.swap(&store, &mut committer, &key, new.clone()).await? {
             return Ok(new);
         }
     }

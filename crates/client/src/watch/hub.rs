@@ -25,7 +25,6 @@ use super::cursor::Cursor;
 use super::{Batch, Binding, Event, unavailable};
 use crate::Error;
 use crate::auth::TokenBackoff;
-use crate::connector::{Established, frozen};
 use crate::endpoints::Backend;
 use crate::error::{is_token_error, text};
 use crate::kv::revision_of;
@@ -138,8 +137,6 @@ struct Hub {
     creating: VecDeque<(i64, Key)>,
     outbox: VecDeque<WatchRequest>,
     stream_state: StreamState,
-    /// That of the open stream.
-    connection: Option<Established>,
     /// `None` until a stream fails, because the first retry is immediate.
     backoff: Option<Backoff>,
     /// The time of the last response, or of the create request that started the current wait for confirmations.
@@ -163,7 +160,6 @@ impl Hub {
             creating: VecDeque::new(),
             outbox: VecDeque::new(),
             stream_state: StreamState::Idle,
-            connection: None,
             backoff: None,
             last_activity: Instant::now(),
             last_key: 0,
@@ -183,7 +179,10 @@ impl Hub {
     async fn next_input(&mut self) -> Input {
         let awaits_confirmation = matches!(self.stream_state, StreamState::Open(..)) && !self.creating.is_empty();
         let confirmation_deadline = self.last_activity + self.attempt_timeout();
-        let checked = self.connection.as_ref().filter(|_| !self.watches.is_empty() && self.can_fail_over());
+        let endpoint = match &self.stream_state {
+            StreamState::Open(endpoint, ..) => Some(endpoint.clone()),
+            StreamState::Idle | StreamState::Waiting(_) | StreamState::Opening(..) => None,
+        };
         tokio::select! {
             command = self.commands.recv(), if !self.commands_ended => match command {
                 Some(command) => Input::Command(command),
@@ -192,7 +191,7 @@ impl Hub {
             Some(key) = self.dropped.next() => Input::Dropped(key),
             Some(key) = self.drained.next() => Input::Drained(key),
             input = self.stream_state.next_input(!self.outbox.is_empty()) => input,
-            () = frozen(checked, self.last_activity, &self.transport.options) => {
+            () = time_to_leave(&self.transport, endpoint, self.last_activity) => {
                 Input::Lost(Status::deadline_exceeded("the server has stopped responding"))
             }
             // With a single endpoint, there is no other to fail over to.
@@ -225,7 +224,6 @@ impl Hub {
             Input::Opened(Ok((endpoint, stream))) => {
                 if let StreamState::Opening(_, requests) = std::mem::replace(&mut self.stream_state, StreamState::Idle)
                 {
-                    self.connection = endpoint.connection.established();
                     self.stream_state = StreamState::Open(endpoint, Box::new(stream), requests);
                 }
             }
@@ -347,7 +345,6 @@ impl Hub {
         for (_, watch) in self.watches.extract_if(is_broken) {
             *watch.end.lock() = Some(unavailable("the watch stream was lost"));
         }
-        self.connection = None;
         self.live.clear();
         self.creating.clear();
         self.outbox.clear();
@@ -509,7 +506,6 @@ impl Hub {
 
     fn close_if_unused(&mut self) {
         if self.watches.is_empty() {
-            self.connection = None;
             self.live.clear();
             self.creating.clear();
             self.outbox.clear();
@@ -540,6 +536,13 @@ impl StreamState {
                 Ok(_) = requests.reserve(), if wants_to_write => Input::Writable,
             },
         }
+    }
+}
+
+async fn time_to_leave(transport: &Transport, endpoint: Option<Arc<Backend>>, last_activity: Instant) {
+    match endpoint {
+        Some(endpoint) => transport.time_to_leave(Watches::WATCH, &endpoint, last_activity).await,
+        None => pending().await,
     }
 }
 

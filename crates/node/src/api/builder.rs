@@ -1,8 +1,10 @@
 //! Opens a node for a program that embeds it.
 
+use super::builder_errors::without_flags;
 use crate::api::Node;
 use crate::cluster::membership;
 use crate::common::config::{Config, EngineKind, InitialClusterState};
+use crate::common::config_error::ConfigError;
 use crate::common::error::Error;
 use crate::common::options::{Autopilot, NodeOptions, Retention};
 use crate::env::{Env, OsEnv};
@@ -79,7 +81,8 @@ impl NodeBuilder {
         self
     }
 
-    /// Sets the name and peer URL of every member, this one included. The default is this member alone.
+    /// Sets the name and peer URL of every member, this one included. The default is this member alone. With other
+    /// members, this one needs a [name](Self::name) and a [peer URL](Self::peer_url).
     ///
     /// The list applies only at the first start. To grow an existing database, use [autopilot](Self::autopilot) or
     /// [`Node::member_add`].
@@ -167,7 +170,7 @@ impl NodeBuilder {
         guard.disarm();
         if let Err(error) = ready {
             node.shutdown().await;
-            return Err(error);
+            return Err(without_flags(error));
         }
         Ok(node)
     }
@@ -183,11 +186,15 @@ impl NodeBuilder {
             let urls = config.initial_advertise_peer_urls.iter();
             config.initial_cluster = urls.map(|url| (config.name.clone(), url.clone())).collect();
         }
-        let node = Node::start_in(config, env).await?;
+        let has_peers = config.initial_cluster.iter().any(|(name, _)| *name != config.name);
+        if has_peers && config.listen_peer_urls.is_empty() {
+            return Err(ConfigError::PeersWithoutListener.into());
+        }
+        let node = Node::start_in(config, env).await.map_err(without_flags)?;
         node.running().shut_down_on_failure();
         if let Err(error) = node.running().recovery.strangers.check_listed_members() {
             node.shutdown().await;
-            return Err(error);
+            return Err(without_flags(error));
         }
         Ok(node)
     }

@@ -3,6 +3,7 @@
 pub mod archive;
 mod auth;
 mod builder;
+mod builder_errors;
 mod fleet;
 mod forward;
 mod keyspace;

@@ -11,8 +11,10 @@ use crate::fleet::KeyspaceError;
 use crate::keyspace::serving::Need;
 use crate::snapshot::archive_reader::ArchiveRefusal;
 use futures::future::BoxFuture;
-use quorate_client::store::provider::{HistoryPage, Outcome, Provider, Queue, Renewals, WatchFeed, error_from_status};
-use quorate_client::store::{self, AnyStore, Batch, Db, Event, EventKind, GrantedLease, PutResponse, Store, Watch};
+use quorate_client::store::provider::{
+    HistoryPage, Outcome, Provider, Queue, Renewals, Tracking, WatchFeed, error_from_status,
+};
+use quorate_client::store::{self, AnyStore, Batch, Db, Event, EventKind, GrantedLease, Store, Watch};
 use quorate_core::{LeaseId, Op, Revision, Txn};
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::response_op::Response;
@@ -76,6 +78,7 @@ impl From<KeyspaceError> for store::Error {
 #[derive(Clone, Debug)]
 struct Embedded {
     keyspace: Keyspace,
+    tracking: Tracking,
     _owner: Option<TemporaryNode>,
 }
 
@@ -85,7 +88,7 @@ fn status(error: &Error) -> Status {
 
 impl Embedded {
     fn new(keyspace: Keyspace, owner: Option<TemporaryNode>) -> Self {
-        Self { keyspace, _owner: owner }
+        Self { keyspace, tracking: Tracking::default(), _owner: owner }
     }
 
     /// A stopped node and a deleted keyspace are permanent, so they are rejections, which nothing retries.
@@ -217,12 +220,10 @@ impl Provider for Embedded {
         })
     }
 
-    fn put_with_ttl(&self, key: Vec<u8>, value: Vec<u8>, ttl: Duration) -> Outcome<'_, (PutResponse, GrantedLease)> {
-        self.call(true, async move {
-            let done = self.keyspace.put_with_ttl(key, value, ttl, kv::PutOptions::new()).await?;
-            let lease = GrantedLease { id: done.lease.get(), ttl_seconds: done.ttl_seconds };
-            Ok((PutResponse { revision: done.put.revision.get(), prev_kv: None }, lease))
-        })
+    /// A sole voter loses no response that it could find again, so its writes are spared the cost of an ID.
+    fn tracking(&self) -> Option<&Tracking> {
+        let is_alone = self.keyspace.local_for(Need::Nothing).is_some_and(|local| local.group().raft.is_sole_voter());
+        (!is_alone).then_some(&self.tracking)
     }
 
     fn update_queue(&self, key: &[u8]) -> Arc<Queue> {

@@ -36,6 +36,11 @@ pub(crate) enum ConfigError {
     #[error("--join needs --listen-peer-urls")]
     JoinWithoutListener,
     #[error(
+        "`NodeBuilder::initial_cluster` names other members, which cannot reach this one: set `NodeBuilder::peer_url` \
+         and `NodeBuilder::name` to this member's entry"
+    )]
+    PeersWithoutListener,
+    #[error(
         "--join: any host that reaches {url} could join the cluster; use peer mTLS (https and \
          --peer-trusted-ca-file), or set --join-token-file or --join-token"
     )]

@@ -3,6 +3,7 @@
 use crate::common::metrics::Histogram;
 #[cfg(feature = "metrics")]
 use crate::common::metrics::Scrape;
+use quorate_core::request_id::Tag;
 use quorate_core::{AuthCommand, Command, Op};
 use std::time::Duration;
 
@@ -29,10 +30,12 @@ operations! {
 impl Operation {
     fn of(command: &Command) -> Self {
         match command {
-            // The log stores a put or a delete as a transaction of one operation.
+            // The log stores a put or a delete as a transaction of one operation, and of its request ID if it has one.
             Command::Txn(txn) => match (&txn.compares[..], &txn.success[..], &txn.failure[..]) {
                 ([], [Op::Put(_)], []) => Self::Put,
                 ([], [Op::DeleteRange(_)], []) => Self::DeleteRange,
+                ([], [Op::Put(_), _], []) if Tag::of(txn).is_some() => Self::Put,
+                ([], [Op::DeleteRange(_), _], []) if Tag::of(txn).is_some() => Self::DeleteRange,
                 _ => Self::Txn,
             },
             Command::Compact { .. } => Self::Compaction,

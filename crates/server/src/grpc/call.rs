@@ -7,6 +7,7 @@ use crate::auth::Credentials;
 use crate::request::connection::{Connection, Remote};
 use crate::request::method::Method;
 use crate::request::readiness::NotReady;
+use crate::request::tracked;
 use crate::telemetry::audit::Requester;
 use crate::telemetry::metrics::client_api_minor;
 use crate::telemetry::traces::CallSpan;
@@ -60,6 +61,7 @@ impl Call {
         ctx.remote = Remote::of(connection.as_ref());
         ctx.payer.account = extensions.get().cloned();
         ctx.deadline = timeout(headers).and_then(|timeout| plan.began.checked_add(timeout));
+        ctx.request_id = tracked::request_id(method, headers);
         if method.is_for_outages() || method.manages_keyspaces() {
             ctx.direct_caller = extensions.get().cloned();
         }

@@ -13,6 +13,7 @@ use crate::request::method::Method;
 use crate::request::status::{rejected, status};
 use http::HeaderValue;
 use quorate_core::auth::TokenId;
+use quorate_core::request_id::RequestId;
 use quorate_core::{AuthState, Caller, Rejection};
 use quorate_node::{Error, LocalKeyspace, Node};
 use std::ops::Deref;
@@ -59,6 +60,8 @@ pub struct RequestContext {
     pub is_early: bool,
     /// When the client stops waiting, if it has said so.
     pub deadline: Option<Instant>,
+    /// Set for a [tracked](crate::request::tracked) put or delete.
+    pub request_id: Option<RequestId>,
 }
 
 impl RequestContext {
@@ -86,6 +89,7 @@ impl RequestContext {
             direct_caller: None,
             is_early: false,
             deadline: None,
+            request_id: None,
         }
     }
 

@@ -32,7 +32,8 @@ mod tracker;
 mod txn_scan;
 
 use crate::request::headers::STATUS_HEADER;
-use crate::request::method::{Kind, Method, unknown_method};
+use crate::request::method::{Kind, Method};
+use crate::request::tracked;
 use crate::transport::Body;
 pub use admission::{blame_lost_leader, take_slot};
 pub use anonymous::{Seat, is_anonymous};
@@ -161,8 +162,7 @@ fn method_of(request: &Request<Source>) -> Result<Method, Status> {
     if request.method() != http::Method::POST {
         return Err(Status::internal(format!("http2: unexpected method {:?}", request.method().as_str())));
     }
-    let path = request.uri().path();
-    Method::from_path(path).ok_or_else(|| Status::unimplemented(unknown_method(path)))
+    tracked::method_of(request.uri().path(), request.headers())
 }
 
 fn reject_at_limit(shared: &SharedState, keyspace: &str, request: Request<Source>, failure: Status) -> Response<Body> {

@@ -7,8 +7,9 @@ use crate::auth::GATEWAY_HEADER;
 use crate::grpc::relay::{framed, relayed_headers, response_data};
 use crate::grpc::{self, Encoding, KEYSPACE_HEADER, MessageReader, Source};
 use crate::request::limits::{Limit, Payer};
-use crate::request::method::{Kind, Method, unknown_method};
+use crate::request::method::{Kind, Method};
 use crate::request::status::{rejected, status};
+use crate::request::tracked;
 use crate::transport::{Body, CHUNK_BYTES, RequestBody, StreamItem};
 use bytes::{Bytes, BytesMut};
 use futures::stream::{self, BoxStream};
@@ -35,8 +36,9 @@ const TXN_OPS_MAX: usize = 65_536;
 pub(super) async fn forward(proxy: Arc<Proxy>, lane: Arc<Lane>, request: Request<RequestBody>) -> Response<Body> {
     let (head, body) = request.into_parts();
     // An unknown method might access keys outside the namespace.
-    let Some(method) = Method::from_path(head.uri.path()) else {
-        return grpc::error_response(&Status::unimplemented(unknown_method(head.uri.path())));
+    let method = match tracked::method_of(head.uri.path(), &head.headers) {
+        Ok(method) => method,
+        Err(failure) => return grpc::error_response(&failure),
     };
     let permit = match grpc::take_slot(&proxy.budget, method, &head.extensions) {
         Ok(slot) => slot,
@@ -138,7 +140,7 @@ impl Call {
     fn request(&self, body: MemberBody) -> Request<MemberBody> {
         let mut request = Request::new(body);
         *request.method_mut() = http::Method::POST;
-        *request.uri_mut() = Uri::from_static(self.method.path());
+        *request.uri_mut() = Uri::from_static(tracked::path_of(self.method, &self.headers));
         *request.headers_mut() = self.headers.clone();
         if is_movable(self.method) {
             request.extensions_mut().insert(Movable);

@@ -7,3 +7,4 @@ pub mod limits;
 pub mod method;
 pub mod readiness;
 pub mod status;
+pub mod tracked;

@@ -28,7 +28,19 @@ async fn another_engine_is_an_invalid_configuration() {
     let dir = tempfile::tempdir().unwrap();
     Node::open(dir.path()).await.unwrap().shutdown().await;
     let error = Node::builder(dir.path()).engine(EngineKind::Memory).open().await.err();
-    assert!(matches!(&error, Some(Error::InvalidConfig(text)) if text.contains("--storage-engine")), "{error:?}");
+    assert!(matches!(&error, Some(Error::InvalidConfig(text)) if text.contains("`NodeBuilder::engine`")), "{error:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_list_without_a_peer_url_fails_before_it_creates_anything() {
+    let dir = tempfile::tempdir().unwrap();
+    let members = ["a", "b"].map(|name| (name, format!("http://{}", quorate_testkit::free_address())));
+    let error = Node::builder(dir.path()).name("a").initial_cluster(members).open().await.err();
+    assert!(
+        matches!(&error, Some(Error::InvalidConfig(text)) if text.contains("`NodeBuilder::peer_url`")),
+        "{error:?}"
+    );
+    assert_eq!(dir.path().read_dir().unwrap().count(), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -13,6 +13,7 @@ use crate::request::connection::Remote;
 use crate::request::limits::{Limit, Payer};
 use crate::request::method::{Kind, Method};
 use crate::request::status::{response_dropped, status};
+use crate::request::tracked;
 use crate::transport::{Body, ReadAhead, StreamItem};
 use bytes::Bytes;
 use futures::channel::oneshot;
@@ -166,7 +167,7 @@ impl Forward {
                 StreamBody::new(messages.flatten_stream().map_ok(Frame::data)).boxed_unsync()
             }
         };
-        let request = Request::post(format!("http://member{}", self.method.path())).body(body);
+        let request = Request::post(format!("http://member{}", tracked::path_of(self.method, &headers))).body(body);
         let mut request = request.map_err(|error| Status::internal(error.to_string()))?;
         *request.headers_mut() = headers.clone();
         let response = tokio::select! {

@@ -4,6 +4,9 @@ use super::Rpc;
 use crate::grpc::context::RequestContext;
 use crate::grpc::convert;
 use crate::request::status::{rejected, response_dropped, status, write_too_large};
+use crate::request::tracked::not_executed;
+use bytes::Bytes;
+use quorate_core::request_id::Tag;
 use quorate_core::{Op, Revision, Txn, TxnReply, check_delete, check_put};
 use quorate_node::{Error, LocalKeyspace, WithHeader};
 use quorate_proto::etcdserverpb as pb;
@@ -12,7 +15,8 @@ use tonic::Status;
 pub async fn put(ctx: &RequestContext, request: pb::PutRequest) -> Rpc<pb::PutResponse> {
     let put = convert::put_request(request);
     check_put(&put).map_err(rejected)?;
-    convert::to_put_response(execute_txn(ctx, single_op_txn(Op::Put(put))).await?)
+    let tag = tag(ctx, &put.key);
+    convert::to_put_response(without_tag(ctx, execute_txn(ctx, single_op_txn(Op::Put(put), tag)).await?)?)
 }
 
 pub async fn compact(ctx: &RequestContext, request: pb::CompactionRequest) -> Rpc<pb::CompactionResponse> {
@@ -34,11 +38,25 @@ pub async fn delete_range(
 ) -> Result<pb::DeleteRangeResponse, Status> {
     let delete = convert::delete_request(request);
     check_delete(&delete).map_err(rejected)?;
-    convert::to_delete_response(execute_txn(ctx, single_op_txn(Op::DeleteRange(delete))).await?)
+    let tag = tag(ctx, delete.range.start());
+    convert::to_delete_response(without_tag(ctx, execute_txn(ctx, single_op_txn(Op::DeleteRange(delete), tag)).await?)?)
 }
 
-fn single_op_txn(op: Op) -> Txn {
-    Txn { compares: Vec::new(), success: vec![op], failure: Vec::new() }
+fn single_op_txn(op: Op, tag: Option<Op>) -> Txn {
+    Txn { compares: Vec::new(), success: std::iter::once(op).chain(tag).collect(), failure: Vec::new() }
+}
+
+/// The operation that carries the call's request ID, if it has one.
+fn tag(ctx: &RequestContext, key: &Bytes) -> Option<Op> {
+    ctx.request_id.map(|id| Tag::Write { id, ticket: None }.to_op(key.clone()))
+}
+
+fn without_tag(ctx: &RequestContext, mut reply: WithHeader<TxnReply>) -> Result<WithHeader<TxnReply>, Status> {
+    if ctx.request_id.is_some() {
+        reply.body.responses.pop();
+    }
+    // A verdict consists of the tag alone.
+    if reply.body.responses.is_empty() { Err(not_executed(reply.body.succeeded)) } else { Ok(reply) }
 }
 
 /// Runs a transaction.

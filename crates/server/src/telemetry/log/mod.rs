@@ -11,6 +11,7 @@ use crate::error::StartError;
 use crate::telemetry::rotating_file::RotatingFile;
 use keyspace::WithKeyspace;
 use queue::Queue;
+use quorate_node::LOG_FILTER;
 use std::io::{self, Write};
 use std::sync::OnceLock;
 use tracing::Level;
@@ -92,12 +93,10 @@ fn start_with(outputs: Vec<Output>, level: Level, format: LogFormat) -> Result<F
 }
 
 fn install(level: Level, format: LogFormat) {
-    // Dependencies stay at `warn` because the network stack is very verbose at debug level. openraft's warnings are
-    // aimed at its developers; the node itself logs what an operator needs to know. Two of its modules log an error
-    // for each request that a normal shutdown interrupts.
+    // Dependencies stay at `warn` because the network stack is very verbose at debug level.
     let level = level.as_str().to_ascii_lowercase();
     let filter = EnvFilter::new(format!(
-        "warn,openraft=error,openraft::raft::stream_append=off,openraft::raft::raft_inner=off,\
+        "warn,{LOG_FILTER},\
          quorate={level},quorate_server={level},quorate_node={level},\
          quorate_storage={level},quorate_wal={level},quorate_tls={level}"
     ));
