@@ -1,7 +1,7 @@
 //! `quorate-bench`: benchmarks that run the same load against two systems and compare them.
 //!
 //! Each system is a cluster on loopback that serves the etcd API. This program starts them, drives them over gRPC,
-//! and reads their CPU time and memory from `/proc`. Only the commands `embedded`, `engine` and `index` link the code
+//! and reads their CPU time and memory from `/proc`. Only the commands `calls`, `embedded`, `engine` and `index` link the code
 //! that they measure.
 //!
 //! Absolute numbers on one machine can vary by a factor of two from hour to hour. The two systems therefore alternate

@@ -71,8 +71,41 @@ async fn a_failing_command_exits_and_releases_its_keys() {
     assert_eq!(run(&cluster, &quorate, "get --prefix e/"), "", "the leader key is released");
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_conflict_changes_nothing_and_exits_with_7() {
+    let Some((cluster, quorate)) = start().await else { return };
+    let run = |line: &str| run(&cluster, &quorate, &format!("--command-timeout 2m {line}"));
+    let conflict = |line: &str| {
+        let output = command(&cluster, &quorate, line).args(["--command-timeout", "2m"]).output().expect("quorate");
+        assert_eq!(output.status.code(), Some(7), "{output:?}");
+        String::from_utf8_lossy(&output.stderr).into_owned()
+    };
+    assert_eq!(run("put k 1 --if-absent --ttl 10m"), "OK\n");
+    assert!(conflict("put k 2 --if-absent").contains("key \"k\" already exists, at revision 2"));
+    assert!(conflict("put k 2 --if-revision 1").contains("is at revision 2, not 1"));
+    assert!(conflict("del other --if-revision 2").contains("does not exist"));
+    assert!(!run("get k -w fields").contains("\"Lease\" : 0"));
+    assert_eq!(run("put k 3 --if-revision 2 --prev-kv"), "OK\nk\n1\n");
+    assert_eq!(run("del k --if-revision 3"), "1\n");
+}
+
 mod slow {
     use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn get_put_and_del_survive_a_frozen_leader() {
+        let Some(quorate) = Quorate::find() else { return };
+        let Some(mut cluster) = Cluster::start(ClusterSpec::new(3).with_fast_elections()).await else { return };
+        let endpoints = format!("--endpoints={}", cluster.endpoints().join(","));
+        let run = |line: &str| quorate.run(&[vec![&*endpoints], line.split(' ').collect()].concat()).unwrap();
+        run("put k 1");
+        let leader = cluster.wait_leader().await;
+        cluster.stop(leader);
+        assert_eq!(run("put k 2 --prev-kv"), "OK\nk\n1\n");
+        assert!(run("get k -w fields").contains("\"Version\" : 2"));
+        assert_eq!(run("del k"), "1\n");
+        cluster.cont(leader);
+    }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn keep_alive_resumes_after_an_outage_shorter_than_the_ttl() {

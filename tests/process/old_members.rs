@@ -71,6 +71,13 @@ async fn request_ids_take_effect_in_a_mixed_version_cluster() {
         applications(&cluster, nonce).await == 1
     };
     eventually("request IDs to take effect", is_applied_once).await;
+
+    for member in [0, OLD_MEMBER] {
+        let db = connect(&cluster, member).await.db();
+        assert!(db.create("k", "1").await.unwrap().is_applied());
+        db.put("k", "2").await.unwrap();
+        assert_eq!((db.add("k", 1).await, db.delete("k").await.unwrap().deleted), (Ok(3), 1));
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -171,6 +171,17 @@ async fn watches_leases_locks_and_elections_stay_in_their_namespace() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_put_keeps_its_request_id_and_stays_in_the_namespace() {
+    let Some(quorate) = Quorate::find() else { return };
+    let Some(cluster) = Cluster::start(ClusterSpec::new(1)).await else { return };
+    let proxy = Proxy::start(quorate.binary(), cluster.dir(), &cluster.endpoints(), "grpc-proxy start --namespace n/");
+    let direct = connect(&cluster.endpoints()).await;
+    proxy.client().await.db().put("k", "v").await.unwrap();
+    assert_eq!(keys(&direct).await, ["n/k"]);
+    assert_eq!(crate::request_ids::settle(&direct, 0).await, Some(false), "the put has enabled request IDs");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn browsing_stays_in_the_namespace() {
     let Some(quorate) = Quorate::find() else { return };
     let Some(cluster) = Cluster::start(ClusterSpec::new(1)).await else { return };

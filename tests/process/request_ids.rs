@@ -18,7 +18,7 @@ async fn write(client: &Client, nonce: i64) {
 }
 
 /// Whether the request was applied, if the cluster knows.
-async fn settle(client: &Client, nonce: i64) -> Option<bool> {
+pub async fn settle(client: &Client, nonce: i64) -> Option<bool> {
     let response = client.txn(Txn::new().then([tag(SETTLE, nonce)])).await.expect("a settlement");
     matches!(&response.responses[..], [OpResponse::Txn(tag)] if tag.succeeded).then_some(response.succeeded)
 }

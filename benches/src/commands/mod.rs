@@ -1,6 +1,7 @@
 //! The command line. Without a subcommand, the program compares two systems.
 
 mod backup;
+mod calls;
 mod compare;
 mod costs;
 mod count;
@@ -33,6 +34,7 @@ pub struct CommandLine {
 #[derive(Subcommand)]
 enum Command {
     Backup(backup::Args),
+    Calls(calls::Args),
     Costs(costs::Args),
     Count(count::Args),
     Embedded(embedded::Args),
@@ -52,6 +54,7 @@ impl CommandLine {
         let Some(command) = self.command else { return compare::run(self.compare) };
         match command {
             Command::Backup(args) => backup::run(args)?,
+            Command::Calls(args) => calls::run(args)?,
             Command::Costs(args) => costs::run(args)?,
             Command::Count(args) => count::run(args)?,
             Command::Embedded(args) => embedded::run(args)?,

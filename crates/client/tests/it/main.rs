@@ -5,6 +5,7 @@ mod bursts;
 mod calls;
 mod common;
 mod connect;
+mod everyday;
 mod frozen;
 mod keep_alive;
 mod kv;

@@ -4,10 +4,11 @@
 
 use crate::harness;
 use futures::future::{join_all, try_join_all};
-use quorate_client::store::{Json, Scope};
 use quorate_client::{BrowseOptions, Client, ConnectOptions, KeyspaceOptions, RestoreOptions};
 use quorate_node::{Autopilot, Keyring, KeyspaceSettings, MasterKey, Node, Retention};
 use std::path::Path;
+
+use quorate_client::store::{Conditional, Db, Error, Json, Scope};
 use std::time::Duration;
 
 type Outcome<T = ()> = Result<T, Box<dyn std::error::Error>>;
@@ -84,6 +85,10 @@ async fn data() -> Outcome {
     let mut versions = db.history("config/mode").await?; // newest first
     assert_eq!(versions.next().await.unwrap()?.kv, None); // the deletion
 
+    db.put_many((0..1000).map(|number| (format!("stock/{number}"), "10"))).await?;
+    let stock = db.get_many(["stock/7", "stock/none"]).await?; // in the same order
+    assert!(stock[0].is_some() && stock[1].is_none());
+
     let limits: Scope<Json<Limits>> = db.scope("limits/").json();
     limits.put("web", &Limits { connections: 100, read_only: false }).await?;
 
@@ -98,6 +103,15 @@ async fn data() -> Outcome {
     let change = changes.next().await.unwrap()?;
     assert!(change.value.is_some_and(|limits| limits.read_only)); // None for a deletion
 
+    let Some(web) = limits.get_entry("web").await? else { return Ok(()) };
+    let raised = Limits { connections: 200, ..web.value };
+    match limits.put_if("web", &raised, web.revision).await? {
+        Conditional::Applied { revision } => println!("saved at revision {revision}"),
+        Conditional::Conflict(Some(theirs)) => println!("another writer has set {}", theirs.value.connections),
+        Conditional::Conflict(None) => println!("another writer has deleted it"),
+    }
+    assert_eq!(limits.get("web").await?.unwrap().connections, 200);
+
     db.put_json("balance/ann", &100).await?;
     let transfer = db.transact(async |tx| {
         let ann: u64 = tx.get_json("balance/ann").await?.unwrap_or(0);
@@ -108,6 +122,24 @@ async fn data() -> Outcome {
         Ok(amount)
     });
     assert_eq!(transfer.await?, 30);
+
+    #[derive(Debug, thiserror::Error)]
+    enum WithdrawError {
+        #[error("the balance is only {0}")]
+        TooLittle(u64),
+        #[error(transparent)]
+        Db(#[from] Error),
+    }
+
+    let balances = db.scope("balance/").json::<u64>();
+    let withdrawal = db.try_transact(async |tx| {
+        let balances = tx.scope(&balances);
+        let balance = balances.get("ann").await?.unwrap_or(0);
+        let rest = balance.checked_sub(500).ok_or(WithdrawError::TooLittle(balance))?;
+        balances.put("ann", &rest)?;
+        Ok::<_, WithdrawError>(rest)
+    });
+    assert!(matches!(withdrawal.await, Err(WithdrawError::TooLittle(70))));
 
     let workers = db.scope("workers/").json::<u16>();
     let mut ports = workers.mirror().await?;
@@ -128,6 +160,61 @@ async fn data() -> Outcome {
     .await?;
     lock.unlock().await?;
     Ok(())
+}
+
+/// Revoking a key's lease is what its expiry does.
+async fn expire(db: &Db, key: &str) -> Outcome {
+    Ok(quorate_client::store::Store::lease_revoke(db, db.get(key).await?.unwrap().lease).await?)
+}
+
+#[tokio::test]
+async fn a_rate_limiter() -> Outcome {
+    let db = Node::temporary().await?.db();
+    for _window in 0..2 {
+        for request in 1..=101 {
+            let requests = db.scope("requests/").with_ttl(Duration::from_secs(60));
+            let is_allowed = requests.add("ann", 1).await? <= 100;
+            assert_eq!(is_allowed, request <= 100);
+        }
+        expire(&db, "requests/ann").await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_idempotency_key() -> Outcome {
+    let db = Node::temporary().await?.db();
+    for (request_key, new_order, expected) in [("a", 1, 1), ("b", 2, 2), ("a", 3, 1)] {
+        let orders = db.scope("orders/").json::<u64>().with_ttl(Duration::from_secs(24 * 3600));
+        let order = match orders.create(request_key, &new_order).await? {
+            Conditional::Conflict(Some(first)) => first.value, // a repeated request gets the first one's order
+            _ => new_order,
+        };
+        assert_eq!(order, expected);
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_sliding_session() -> Outcome {
+    let db = Node::temporary().await?.db();
+    let token = "token";
+    let sessions = db.scope("sessions/").json::<String>().with_ttl(Duration::from_secs(1800));
+    sessions.put(token, &"ann".to_owned()).await?; // at the login
+
+    let user = if sessions.renew(token).await? { sessions.get(token).await? } else { None }; // at each request
+    assert_eq!(user.as_deref(), Some("ann"));
+    expire(&db, "sessions/token").await?;
+    assert!(!sessions.renew(token).await?);
+    Ok(())
+}
+
+#[test]
+fn the_log_filter_hides_only_the_warnings_of_openraft() {
+    let filter = format!("info,{}", quorate_node::LOG_FILTER);
+    tracing_subscriber::fmt().with_env_filter(filter).init();
+    assert!(!tracing::enabled!(target: "openraft::replication", tracing::Level::WARN));
+    assert!(tracing::enabled!(target: "quorate_node::peer", tracing::Level::INFO));
 }
 
 #[tokio::test(flavor = "multi_thread")]

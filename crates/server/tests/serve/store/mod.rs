@@ -2,6 +2,7 @@
 
 mod cases;
 mod db_cases;
+mod everyday_cases;
 mod forwarding;
 mod manual;
 mod request_ids;
@@ -76,3 +77,4 @@ macro_rules! conformance {
 
 conformance!(cases: keys, transactions, rejections, watches, leases, locks, elections, updates, typed_values, mirrors);
 conformance!(db_cases: borrowed_keys, scans, scopes, closure_transactions, try_locks, contended_updates, dropped_calls);
+conformance!(everyday_cases: conditional_writes, ttls, renewals, counters, many_keys);

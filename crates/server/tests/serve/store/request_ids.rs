@@ -1,7 +1,11 @@
-//! Updates whose request or response is lost, and updates that compete from several members.
+//! Writes whose request or response is lost, and updates that compete from several members.
 
 use super::*;
-use quorate_client::Db;
+use quorate_client::store::Conditional;
+use quorate_client::{Db, DeleteOptions, PutOptions};
+use quorate_proto::authpb::Permission;
+use quorate_proto::authpb::permission::Type;
+use quorate_proto::etcdserverpb as pb;
 use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
@@ -81,6 +85,85 @@ async fn an_update_applies_once_whether_its_request_or_its_response_is_lost() {
         }
         assert_eq!(db.get(key).await, Ok(None), "{key}");
     }
+}
+
+/// Runs `call`, and loses the response to its request with [`VALUE`]. Another write follows before the call can settle it.
+async fn with_lost_response<T>(direct: &Client, call: impl AsyncFnOnce(Db) -> T) -> T {
+    let (relayed, mut relay) = connect_through_relay(direct.endpoints()[0].replace("http://", "")).await;
+    let lose = async {
+        let mut request = relay.recv().await.unwrap();
+        request.deliver(direct).await;
+        direct.put("later", "", None).await.unwrap();
+    };
+    tokio::join!(call(relayed), lose).0
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_write_whose_response_is_lost_returns_its_true_result() {
+    let server = harness::start(&[]).await;
+    let direct = connect(&server.address).await;
+    direct.db().put("k/1", "old").await.unwrap();
+
+    let put = with_lost_response(&direct, async |db| db.put_with("k/1", VALUE, PutOptions::new().prev_kv()).await);
+    let put = put.await.unwrap();
+    assert_eq!((put.revision, put.prev_kv.unwrap().value), (3, "old".into()));
+    let created = with_lost_response(&direct, async |db| db.create("k/2", VALUE).await).await;
+    assert_eq!(created, Ok(Conditional::Applied { revision: 5 }));
+    let range = DeleteOptions::new().range_end([b"k0", VALUE].concat()).prev_kv();
+    let deleted = with_lost_response(&direct, async |db| db.delete_with("k/", range).await).await.unwrap();
+    let versions: Vec<_> = deleted.prev_kvs.iter().map(|kv| kv.version).collect();
+    assert_eq!((deleted.revision, deleted.deleted, versions), (7, 2, vec![2, 1]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn settled_writes_count_as_puts_and_deletes() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("audit.log");
+    let server = harness::start(&[&format!("--audit-log-path={}", path.display()), "--audit-log-reads=false"]).await;
+    let db = connect(&server.address).await.db();
+    db.put("k", "v").await.unwrap();
+    db.delete("k").await.unwrap();
+    server.wait_for_metric("etcd_mvcc_txn_total 0").await;
+    server.server.shutdown().await;
+    let method = |line| serde_json::from_str::<serde_json::Value>(line).unwrap()["method"].clone();
+    let log = std::fs::read_to_string(path).unwrap();
+    assert_eq!(log.lines().map(method).collect::<Vec<_>>(), ["/etcdserverpb.KV/Put", "/etcdserverpb.KV/DeleteRange"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn writes_work_without_the_right_to_read_and_without_room_for_an_id() {
+    let server = harness::start(&["--max-txn-ops=3", "--bcrypt-cost=4"]).await;
+    let root = connect(&server.address).await;
+    root.db().put("k", "v").await.unwrap();
+    let keys: Vec<_> = (0..10).map(|number| number.to_string()).collect();
+    root.db().put_many(keys.iter().map(|key| (key, key))).await.unwrap();
+    assert_eq!(root.db().get_many(&keys).await.unwrap().iter().flatten().count(), 10);
+
+    let auth = root.auth();
+    for name in ["root", "writer"] {
+        let user = pb::AuthUserAddRequest { name: name.into(), password: "secret".into(), ..Default::default() };
+        auth.user_add(user).await.unwrap();
+        auth.role_add(pb::AuthRoleAddRequest { name: name.into() }).await.unwrap();
+        auth.user_grant_role(pb::AuthUserGrantRoleRequest { user: name.into(), role: name.into() }).await.unwrap();
+    }
+    let perm = Some(Permission { perm_type: Type::Write.into(), key: "k".into(), ..Default::default() });
+    auth.role_grant_permission(pb::AuthRoleGrantPermissionRequest { name: "writer".into(), perm }).await.unwrap();
+    auth.auth_enable(pb::AuthEnableRequest {}).await.unwrap();
+    let options = ConnectOptions::new().timeout(WAIT_TIMEOUT).user("writer", "secret");
+    let writer = Client::connect([&server.address], options).await.unwrap().db();
+    assert!(writer.put("other", "v").await.unwrap_err().is_permission_denied());
+    writer.put("k", "v").await.unwrap();
+    assert_eq!(writer.delete("k").await.unwrap().deleted, 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_conflict_leaves_no_lease_behind() {
+    let server = harness::start(&[]).await;
+    let client = connect(&server.address).await;
+    let db = client.db().with_ttl(Duration::from_secs(600));
+    assert!(db.create("k", "1").await.unwrap().is_applied());
+    assert!(!db.create("k", "2").await.unwrap().is_applied());
+    assert_eq!(client.leases().await.unwrap().len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]

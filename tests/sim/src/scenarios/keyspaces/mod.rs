@@ -13,6 +13,7 @@ mod unkind_network;
 
 mod slow {
     mod backlog;
+    mod db_calls;
     mod failures;
     mod hung_disk;
     mod incidents;
