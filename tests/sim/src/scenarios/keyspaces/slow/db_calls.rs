@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// Longer than the session's TTL.
-const FAULT_LENGTH: Duration = Duration::from_millis(5500);
+const FAULT_LENGTH: Duration = Duration::from_millis(5100);
 const SESSION_SECONDS: i64 = 5;
 
 /// Short enough that most kinds of call are in flight when a fault begins.
@@ -77,7 +77,7 @@ async fn repeat(db: &Db, kind: &'static str, key: String, is_done: &AtomicBool) 
     let session = if kind == "lock" { Some(db.session(SESSION_SECONDS).await?) } else { None };
     let held = if let Some(session) = &session { Some(session.lock(format!("{key} held")).await?) } else { None };
     let mut watch = if kind == "watch" { Some(db.watch(&key, None).await?) } else { None };
-    let mut round = 0;
+    let mut round = 0_i64;
     while calls.goes_on().await {
         round += 1;
         match kind {
