@@ -105,9 +105,15 @@ impl ReadIndexBatcher {
                 return Err(Error::Timeout);
             }
             let role = roles.borrow_and_update().clone();
-            if let Some(index) =
-                tokio::time::timeout(remaining, self.attempt(role)).await.map_err(|_| Error::Timeout)?
-            {
+            let asked = role.leader;
+            let has_new_leader = |role: &Role| role.leader.is_some() && role.leader != asked;
+            let index = tokio::select! {
+                biased;
+                index = tokio::time::timeout(remaining, self.attempt(role)) => index.map_err(|_| Error::Timeout)?,
+                // A frozen leader would hold the round up long after its successor serves.
+                true = async { roles.wait_for(has_new_leader).await.is_ok() } => continue,
+            };
+            if let Some(index) = index {
                 return Ok(index);
             }
             let _ = tokio::time::timeout(backoff.advance().min(remaining), roles.changed()).await;

@@ -13,7 +13,6 @@ use crate::request::method::Method;
 use crate::request::status::{rejected, status};
 use http::HeaderValue;
 use quorate_core::auth::TokenId;
-use quorate_core::request_id::RequestId;
 use quorate_core::{AuthState, Caller, Rejection};
 use quorate_node::{Error, LocalKeyspace, Node};
 use std::ops::Deref;
@@ -61,7 +60,7 @@ pub struct RequestContext {
     /// When the client stops waiting, if it has said so.
     pub deadline: Option<Instant>,
     /// Set for a [tracked](crate::request::tracked) put or delete.
-    pub request_id: Option<RequestId>,
+    pub request_id: Option<quorate_core::request_id::RequestId>,
 }
 
 impl RequestContext {
