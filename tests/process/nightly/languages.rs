@@ -12,8 +12,9 @@ use quorate_tests::tools::{Python, node_with};
 
 const PAGE: &str = include_str!("../../../docs/guides/LANGUAGES.md");
 
+/// Debian has the client of etcd 3.4, whose packages have older paths than those on the page.
 const GO_HEAD: &str = r#"package main
-import ("context"; "log"; "os"; "go.etcd.io/etcd/client/pkg/v3/transport"; clientv3 "go.etcd.io/etcd/client/v3")
+import ("context"; "log"; "os"; "go.etcd.io/etcd/pkg/transport"; "go.etcd.io/etcd/clientv3")
 func main() {"#;
 
 /// Runs the block in `language` beside a member's certificates. `command` gets their directory and the block's code.
