@@ -61,6 +61,8 @@ pub struct RequestContext {
     pub is_early: bool,
     /// When the client stops waiting, if it has said so.
     pub deadline: Option<Instant>,
+    /// Set for a [tracked](crate::request::tracked) put or delete.
+    pub request_id: Option<quorate_core::request_id::RequestId>,
 }
 
 impl RequestContext {
@@ -89,6 +91,7 @@ impl RequestContext {
             direct_caller: None,
             is_early: false,
             deadline: None,
+            request_id: None,
         }
     }
 
