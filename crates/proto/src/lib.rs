@@ -9,6 +9,8 @@
 #![cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
 
 #[doc(hidden)]
+pub mod limit;
+#[doc(hidden)]
 pub mod migration;
 mod nested;
 #[doc(hidden)]

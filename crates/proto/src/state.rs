@@ -73,6 +73,17 @@ spelled! {
     }
 }
 
+spelled! {
+    /// The field `holder` of a [`LimitUsage`](crate::quorate_v1::LimitUsage).
+    Holder {
+        History = "history",
+        Keys = "keys",
+        Leases = "leases",
+        Keyspace = "keyspace",
+        Client = "client",
+    }
+}
+
 #[doc(hidden)]
 impl KeyspaceStatus {
     pub fn state(&self) -> KeyspaceState {
@@ -134,6 +145,9 @@ pub const RECEIVING_SNAPSHOT: &str = "it is catching up from a snapshot";
 /// Among the `errors` in the health of a member that still runs, but is about to shut down or to be removed.
 pub const SHUTTING_DOWN: &str = "it is shutting down";
 
+/// The only entry of `errors` in the health of a member that responds to its peers, but has not opened the keyspace.
+pub const STARTING: &str = "it runs, but has not opened its data yet";
+
 /// An entry of a member's `errors`. etcd's Status call has no other field for these.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberError<'a> {
@@ -143,13 +157,24 @@ pub enum MemberError<'a> {
         kind: &'a str,
     },
     SplitBrain,
+    Starting,
+    ReceivingSnapshot,
+    ShuttingDown,
+    Unfit,
+    NotCommitting,
     Other,
 }
 
 impl<'a> MemberError<'a> {
     pub fn parse(text: &'a str) -> Self {
-        if text.starts_with(SPLIT_BRAIN) {
-            return Self::SplitBrain;
+        match text {
+            STARTING => return Self::Starting,
+            RECEIVING_SNAPSHOT => return Self::ReceivingSnapshot,
+            SHUTTING_DOWN => return Self::ShuttingDown,
+            _ if text.starts_with(SPLIT_BRAIN) => return Self::SplitBrain,
+            _ if text.ends_with(NOT_COMMITTING) => return Self::NotCommitting,
+            _ if text.starts_with(UNFIT) => return Self::Unfit,
+            _ => {}
         }
         let mut words = text.split_whitespace().peekable();
         let member_id = words.next_if_map(|word| word.strip_prefix("memberID:").ok_or(word));

@@ -20,8 +20,8 @@ pub struct Expiry {
 }
 
 impl Expiry {
-    /// A CA file may hold unrelated or superseded certificates. So the newest one that issued `chain` counts, or the
-    /// first to expire if none did.
+    /// A CA file may hold unrelated or superseded certificates, and `chain` may end with a cross-signed one that is no
+    /// longer needed. So the path to a trusted CA that lasts longest counts, or the first to expire if there is none.
     pub(crate) fn new(chain: &[CertificateDer<'_>], trusted: &[CertificateDer<'_>]) -> Self {
         let validity = |certificate: &X509Certificate<'_>| {
             let validity = certificate.validity();
@@ -29,10 +29,13 @@ impl Expiry {
         };
         let chain: Vec<_> = chain.iter().filter_map(|der| decode(der).ok()).collect();
         let trusted: Vec<_> = trusted.iter().filter_map(|der| decode(der).ok()).collect();
-        let issuers = trusted.iter().filter(|ca| chain.iter().any(|link| link.issuer() == ca.subject()));
-        let root = issuers.map(validity).max().or_else(|| trusted.iter().map(validity).min());
+        let root_of = |link: &X509Certificate<'_>| {
+            trusted.iter().filter(|ca| link.issuer() == ca.subject()).map(validity).max()
+        };
+        let until = |links: usize, root| chain.iter().take(links).skip(1).map(validity).chain(root).min();
+        let paths = chain.iter().enumerate().filter_map(|(index, link)| until(index + 1, Some(root_of(link)?)));
+        let (ca, ca_start) = paths.max().or_else(|| until(chain.len(), trusted.iter().map(validity).min())).unzip();
         let (certificate, certificate_start) = chain.first().map(validity).unzip();
-        let (ca, ca_start) = chain.iter().skip(1).map(validity).chain(root).min().unzip();
         Self { certificate, ca, certificate_start, ca_start }
     }
 }
@@ -58,6 +61,7 @@ mod tests {
         let root = |name, year| certificate(name, name, year);
         let direct = [certificate("member", "ours", 2030)];
         let indirect = [certificate("member", "intermediate", 2030), certificate("intermediate", "ours", 2035)];
+        let crossed = [certificate("member", "ours", 2030), certificate("ours", "old", 2021)];
         let timestamp = |year| date_time_ymd(year, 1, 1).unix_timestamp();
         for (case, chain, trusted, year) in [
             ("no CA file", &direct[..], vec![], None),
@@ -65,6 +69,8 @@ mod tests {
             ("renewed CA", &direct, vec![root("ours", 2020), root("ours", 2040)], Some(2040)),
             ("only other CAs", &direct, vec![root("a", 2050), root("b", 2045)], Some(2045)),
             ("intermediate first", &indirect, vec![root("ours", 2040)], Some(2035)),
+            ("unused cross-signature", &crossed, vec![root("old", 2021), root("ours", 2040)], Some(2040)),
+            ("needed cross-signature", &crossed, vec![root("old", 2045)], Some(2021)),
             ("root first", &indirect, vec![root("ours", 2032)], Some(2032)),
         ] {
             let expiry = Expiry::new(chain, &trusted);

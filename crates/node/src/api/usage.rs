@@ -1,7 +1,11 @@
-//! How close this member is to its limits: the quota and the speed of its disk.
+//! How close this member is to its limits, and what else its health report needs.
 
 use crate::api::Node;
+use crate::cluster::membership;
+use crate::common::config::Config;
 use crate::keyspace::Group;
+use quorate_endpoint::same_endpoints;
+use quorate_proto::quorate_v1::{LimitUsage, PeerUrlMismatch};
 use quorate_storage::{DiskSpace, EngineUsage};
 use std::time::Duration;
 
@@ -50,6 +54,33 @@ impl Node {
     /// How much of its quota this member uses, as of the last measurement, which is normally at most a second old.
     pub fn quota_usage(&self) -> QuotaUsage {
         QuotaUsage::of(self.group())
+    }
+
+    /// The limits of this handle's replica.
+    #[doc(hidden)]
+    pub fn limits(&self) -> Vec<LimitUsage> {
+        self.group().limits(self.config())
+    }
+
+    /// Whether this handle's replica votes, but cannot acknowledge writes until it has received a snapshot.
+    #[doc(hidden)]
+    pub fn is_voter_receiving_snapshot(&self) -> bool {
+        self.group().is_receiving_snapshot() && !self.group().role().is_learner
+    }
+
+    /// This member's stored peer URLs, if it was started with others. Autopilot updates them by itself.
+    #[doc(hidden)]
+    pub fn peer_url_mismatch(&self) -> Option<PeerUrlMismatch> {
+        let config = self.config();
+        let advertised = &config.initial_advertise_peer_urls;
+        // The flag is often left out after the first start.
+        if config.options.autopilot.is_some() || *advertised == Config::default().initial_advertise_peer_urls {
+            return None;
+        }
+        let mut mismatch = PeerUrlMismatch::default();
+        mismatch.stored = membership::find(self.group(), self.member_id()).ok()?.node.peer_urls;
+        mismatch.advertised.clone_from(advertised);
+        (!same_endpoints(&mismatch.stored, advertised, |_| Vec::new())).then_some(mismatch)
     }
 
     /// The size of the record cache that all keyspaces share.

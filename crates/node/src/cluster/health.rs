@@ -3,6 +3,7 @@
 use crate::cluster::membership;
 use crate::common::config::Config;
 use crate::common::error::Error;
+use crate::common::error_code::NO_REPLICA;
 use crate::common::version::API_VERSION;
 use crate::keyspace::{Group, Stall};
 use crate::peer::{PeerError, Peers, await_response};
@@ -12,7 +13,7 @@ use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
 use quorate_core::{AlarmKind, LogIndex, MemberId, Revision, Term};
 use quorate_proto::peer as pb;
-use quorate_proto::state::{RECEIVING_SNAPSHOT, SHUTTING_DOWN, UNFIT};
+use quorate_proto::state::{RECEIVING_SNAPSHOT, SHUTTING_DOWN, STARTING, UNFIT};
 use std::sync::OnceLock;
 use std::time::Duration;
 
@@ -52,6 +53,8 @@ enum QueryError {
     Peer(PeerError),
     #[error("unexpected response from member")]
     UnexpectedResponse,
+    #[error("{}", STARTING)]
+    Starting,
 }
 
 /// The state that a member reports.
@@ -175,6 +178,7 @@ pub(crate) async fn query_all(
             match await_response(response, TIMEOUT).await {
                 Ok(PeerResponse::Status(status)) => Ok(status),
                 Ok(_) => Err(QueryError::UnexpectedResponse),
+                Err(PeerError::Failed(failure)) if failure.code == NO_REPLICA => Err(QueryError::Starting),
                 Err(error) => Err(QueryError::Peer(error)),
             }
         };

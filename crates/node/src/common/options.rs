@@ -53,6 +53,9 @@ pub struct NodeOptions {
     /// The member's memory, of which watchers, responses and jobs may take 3/8 together. With `None`, only their own
     /// limits apply.
     pub memory_bytes: Option<u64>,
+    /// The server's limit on the leases of each keyspace, which the node only reports.
+    #[doc(hidden)]
+    pub leases_max: Option<usize>,
 }
 
 /// How much of a keyspace's history stays readable. The current value of every key stays in any case.

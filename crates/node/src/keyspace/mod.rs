@@ -10,6 +10,7 @@ pub mod lease_clock;
 mod lease_forwarder;
 mod lease_time;
 mod leases;
+mod limits;
 pub(crate) mod long_read;
 mod maintenance;
 mod options;

@@ -84,6 +84,19 @@ pub(crate) struct Space {
     was_raised: AtomicBool,
     /// Held while raising or clearing the alarm.
     changing: Arc<Mutex<()>>,
+    /// As of the last maintenance check.
+    pub(super) state_memory: parking_lot::Mutex<StateMemory>,
+}
+
+/// The memory of a replica's index, leases and users.
+#[derive(Clone, Copy, Default)]
+pub(super) struct StateMemory {
+    pub index_bytes: u64,
+    /// What leases and users take beyond their own allowance, which counts against the same limit.
+    pub excess_bytes: u64,
+    pub bytes_max: u64,
+    /// Whether it raises the alarm, or keeps it raised.
+    pub is_full: bool,
 }
 
 /// Counts a write against the quota while it is in flight, so that concurrent writes cannot all claim the same space.
@@ -125,6 +138,7 @@ impl Space {
             owns_alarm: AtomicBool::new(false),
             was_raised: AtomicBool::new(false),
             changing: Arc::default(),
+            state_memory: parking_lot::Mutex::default(),
         }
     }
 
@@ -203,6 +217,13 @@ impl Space {
         let owns_alarm = self.owns_alarm.load(Ordering::Relaxed);
         let clear = status.raised && owns_alarm && !self.sticky && status.used < self.clear_below();
         clear.then_some(false)
+    }
+
+    /// Whether the quota is the reason for this member's alarm, which is raised.
+    pub(super) fn is_alarm_for_quota(&self, used: u64) -> bool {
+        // The measurement can dip during a write-back, and an alarm that is not sticky clears by itself.
+        let was_exceeded = !self.sticky && !matches!(self.exceeded_at.load(Ordering::Relaxed), 0 | u64::MAX);
+        was_exceeded || used >= self.clear_below()
     }
 
     fn clear_below(&self) -> u64 {

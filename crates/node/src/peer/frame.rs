@@ -114,6 +114,19 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         Ok(Some(self.buffer.split().freeze()))
     }
 
+    /// Whether the connection starts with the preface of HTTP/2, as that of a gRPC client does.
+    pub(super) async fn is_http2(&mut self) -> io::Result<bool> {
+        self.fill_preface().await?;
+        Ok(self.buffer.starts_with(b"PRI "))
+    }
+
+    /// Discards what arrives until the connection ends.
+    pub(super) async fn drain(&mut self) {
+        while self.fill().await.is_ok() {
+            self.buffer.clear();
+        }
+    }
+
     /// Consumes the preface of an autopilot call, if that is what the connection starts with.
     pub(super) async fn autopilot_preface(&mut self) -> io::Result<bool> {
         self.fill_preface().await?;

@@ -37,6 +37,10 @@ pub(super) const HELLO_TIMEOUT: Duration = quorate_endpoint::Patience::MAX;
 /// How every release rejects a request that it does not know.
 pub(crate) const UNKNOWN_REQUEST: &str = "request type is not supported by this version";
 
+/// The response to a gRPC client. A connection that is merely closed would look like a disagreement about TLS.
+const WRONG_PORT: &[u8] =
+    b"HTTP/1.1 421 This is a peer port; use a client URL\r\nContent-Length: 0\r\nConnection: close\r\n\r\n";
+
 /// The node's handlers for peer requests.
 pub(crate) trait PeerService: Send + Sync + 'static {
     /// State of a snapshot that is being received on a connection.
@@ -233,6 +237,13 @@ async fn serve_connection<S: PeerService>(
         let mut reader = FrameReader::new(read);
         if let Some(request) = reader.http_request().await? {
             serve_http(&request, &*service, &mut write).await?;
+            return Ok(None);
+        }
+        if reader.is_http2().await? {
+            frame::send(&mut write, WRONG_PORT).await?;
+            write.shutdown().await?;
+            // Closing with unread data would reset the connection before the client has read the response.
+            reader.drain().await;
             return Ok(None);
         }
         let first = if reader.autopilot_preface().await? {

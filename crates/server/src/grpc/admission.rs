@@ -10,7 +10,7 @@ use super::txn_scan::is_read_only;
 use super::{KeyspaceBudget, SharedState, Source};
 use crate::request::class::Class;
 use crate::request::connection::Remote;
-use crate::request::limits::{Account, Limit, Load, Payer, Place, Refusal, rate_limit_rejection, take_call};
+use crate::request::limits::{Account, Limit, Load, Payer, Place, Refusal, take_call};
 use crate::request::method::Method;
 use crate::request::status::status;
 use crate::transport::TooManyStreams;
@@ -103,7 +103,7 @@ impl<'a> Admission<'a> {
         Box::pin(async {
             let began = Instant::now();
             let turn = self.budget.over_rate.enter(self.remote, self.timeout()).await;
-            let turn = turn.map_err(|_| rate_limit_rejection())?;
+            let turn = turn.map_err(|_| Limit::Rate.rejection())?;
             while !self.node.admit_request() {
                 let interval = Duration::from_secs(1) / self.node.keyspace_settings().requests_per_second().max(1);
                 sleep(interval / 4).await;

@@ -113,6 +113,14 @@ impl Budgets {
         Some(Arc::clone(named.entry(keyspace.to_owned()).or_insert_with(|| self.total.share(keyspace))))
     }
 
+    /// The keyspace that has charged most to a use, with that amount. `None` while `default` is the only one.
+    pub fn largest_holder(&self, purpose: Use) -> Option<(String, usize)> {
+        let named = self.named.read();
+        let shares = named.iter().map(|(name, budget)| (name.as_str(), budget.used(purpose)));
+        let largest = shares.chain([(DEFAULT_KEYSPACE, self.default.used(purpose))]).max_by_key(|(_, used)| *used);
+        largest.filter(|_| self.node.has_named_keyspaces()).map(|(name, used)| (name.to_owned(), used))
+    }
+
     /// This member's recent load in a named keyspace, or in all keyspaces if `keyspace` is the default.
     pub fn activity(&self, keyspace: &str) -> TopResponse {
         let mut response = TopResponse::default();

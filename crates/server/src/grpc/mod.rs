@@ -15,6 +15,7 @@ mod early;
 pub mod findings;
 mod layer;
 mod leader_id;
+pub mod limit_usage;
 mod member_urls;
 mod message;
 pub mod relay;

@@ -2,8 +2,9 @@
 //! The quota, the backup and, in a named keyspace, the requests are those of the keyspace in which it was requested.
 
 use super::context::RequestContext;
-use super::{Rule, SharedState};
+use super::{Rule, SharedState, limit_usage};
 use crate::os::filesystem;
+use crate::request::limits::Limit;
 use crate::request::method::Method;
 use crate::request::status::status;
 use crate::telemetry::metrics::{Histogram, Traffic};
@@ -25,7 +26,13 @@ pub async fn collect(ctx: &RequestContext) -> Result<pb::MemberReportResponse, S
 
 /// Removes what the client must not see. An error of the object store may quote the backup's URL.
 pub fn redact(ctx: &RequestContext, mut report: pb::MemberReportResponse) -> pb::MemberReportResponse {
-    if let Some(backup) = report.backup.as_mut().filter(|_| !is_cluster_admin(ctx)) {
+    if is_cluster_admin(ctx) {
+        return report;
+    }
+    for usage in &mut report.limits {
+        usage.holder_name.clear();
+    }
+    if let Some(backup) = &mut report.backup {
         backup.location.clear();
         if !backup.error.is_empty() {
             backup.error = "the member's log has the cause".to_owned();
@@ -74,6 +81,7 @@ fn report(shared: &SharedState, node: &Node) -> pb::MemberReportResponse {
     report.version = crate::version::BUILD.to_owned();
     report.max_request_bytes = node.config().request_bytes_max as u64;
     report.min_lease_ttl_seconds = node.config().lease_ttl_seconds_min();
+    report.limits = limit_usage::measure(shared, node);
     report.is_encrypted = node.is_encrypted();
     report.is_default_keyspace = node.keyspace_name() == DEFAULT_KEYSPACE;
     if report.is_default_keyspace {
@@ -81,10 +89,12 @@ fn report(shared: &SharedState, node: &Node) -> pb::MemberReportResponse {
         report.reads = latency(Traffic::READS.iter().flat_map(of_member));
         report.writes = latency(Traffic::WRITES.iter().flat_map(of_member));
         report.has_named_keyspaces = node.has_named_keyspaces();
-        report.is_overloaded = shared.metrics.was_overloaded_recently();
+        report.is_overloaded = shared.metrics.has_rejected_recently(Limit::Backlog);
+        report.peer_url_mismatch = node.peer_url_mismatch();
         report.is_short_of_memory = shared.system.budget().is_short();
         report.backup = shared.backup.get().map(|backup| backup());
     } else {
+        report.is_receiving_default_keyspace = shared.system.is_voter_receiving_snapshot();
         let traffic = &shared.budgets.of(node.keyspace_name()).traffic;
         report.reads = latency([&traffic.reads]);
         report.writes = latency([&traffic.writes]);

@@ -257,7 +257,7 @@ impl Acceptor {
 
     async fn connection(self, stream: Box<dyn Stream>, peer: Connection, serves: Serves, permit: OwnedSemaphorePermit) {
         // Held here as well, because the socket lingers after the dispatcher is dropped.
-        let permit = Arc::new(ConnectionPermit::new(Arc::clone(&self.gate.metrics), permit));
+        let permit = Arc::new(ConnectionPermit::new(Arc::clone(&self.gate.metrics), peer.remote, permit));
         let remote = peer.remote;
         let closes = &self.gate.metrics.closes;
         let account = Arc::new(Account::default());

@@ -271,7 +271,9 @@ impl Server {
         let readiness = Readiness::new(options.enable_auth);
         let retention = config.retention();
         config.node.options.retention.get_or_insert(retention);
-        let mut starting = std::pin::pin!(Node::start_in(config.node.clone(), Arc::clone(&env)));
+        let mut node_config = config.node.clone();
+        node_config.options.leases_max = Some(config.limits.leases_max);
+        let mut starting = std::pin::pin!(Node::start_in(node_config, Arc::clone(&env)));
         let node = tokio::select! {
             biased;
             node = &mut starting => node?,

@@ -2,6 +2,7 @@
 //! by index, and labels are formatted only during a scrape.
 
 use super::health_checks::CheckMetrics;
+use super::holders::Holders;
 use crate::request::limits::Limit;
 use crate::request::method::{Kind, Method};
 use crate::telemetry::close::CloseCounters;
@@ -148,8 +149,12 @@ pub struct Metrics {
     pub sent_bytes: Counter,
     /// Requests rejected by each limit, in the order of [`Limit::ALL`].
     pub rejected: [Counter; Limit::ALL.len()],
-    /// When a write was last rejected in an overload.
-    last_overload: Mutex<Option<Instant>>,
+    /// When each of them last did so.
+    last_rejection: [Mutex<Option<Instant>>; Limit::ALL.len()],
+    /// The open connections of each client, under the default keyspace's name.
+    pub connection_holders: Holders,
+    /// The watchers of each client.
+    pub watcher_holders: Holders,
     /// Requests that exceeded the slow-request threshold.
     pub slow_requests: Counter,
     /// Successful `/health` checks.
@@ -237,9 +242,7 @@ impl Metrics {
     pub fn count_rejection(&self, limit: Limit) {
         let counter = &self.rejected[limit as usize];
         counter.increment();
-        if limit == Limit::Backlog {
-            *self.last_overload.lock() = Some(Instant::now());
-        }
+        *self.last_rejection[limit as usize].lock() = Some(Instant::now());
         // Log only the first rejection, to name the flag. The metric counts the rest.
         if counter.get() != 1 {
             return;
@@ -251,9 +254,14 @@ impl Metrics {
         }
     }
 
-    /// Whether the member has rejected a write in an overload within the last minute.
-    pub fn was_overloaded_recently(&self) -> bool {
-        self.last_overload.lock().is_some_and(|time| time.elapsed() < Duration::from_secs(60))
+    /// Whether `limit` has rejected a call within the last minute.
+    pub fn has_rejected_recently(&self, limit: Limit) -> bool {
+        self.last_rejection[limit as usize].lock().is_some_and(|time| time.elapsed() < Duration::from_secs(60))
+    }
+
+    /// The number of open client connections.
+    pub fn open_connections(&self) -> u64 {
+        self.connections_accepted.get().saturating_sub(self.connections_closed.get())
     }
 
     /// Records the stage latencies of a request.

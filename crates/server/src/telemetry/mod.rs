@@ -4,6 +4,7 @@ pub mod activity;
 pub mod audit;
 pub mod close;
 pub mod health_checks;
+pub mod holders;
 pub mod log;
 pub mod metrics;
 mod rotating_file;

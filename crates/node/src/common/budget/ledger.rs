@@ -74,7 +74,7 @@ impl Ledger {
     }
 
     /// The bytes in a pool, and its present limit. Neither pool can take everything from the other.
-    fn pool(&self, pool: Pool) -> (usize, usize) {
+    pub fn pool(&self, pool: Pool) -> (usize, usize) {
         let all = if self.is_short { self.bytes_max() / 4 } else { self.bytes_max() };
         let (clients_max, work_max) = (clients_max(all), work_max(all));
         match pool {

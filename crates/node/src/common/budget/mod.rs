@@ -126,6 +126,11 @@ impl Budget {
         (state.ledger.charged_bytes(), state.ledger.bytes_max())
     }
 
+    /// The part of those bytes that clients hold while they wait, and the point at which new calls are rejected.
+    pub fn client_bytes(&self) -> (usize, usize) {
+        self.lock().ledger.pool(uses::Pool::Clients)
+    }
+
     /// The most that can ever be reserved for [`Use::Jobs`].
     pub fn job_bytes_max(&self) -> usize {
         self.lock().ledger.job_bytes_max()

@@ -23,6 +23,7 @@ use health::Health;
 use problem::Problem;
 use quorate_core::ClusterId;
 use quorate_proto::fleet_v1::{KeyspaceRecord, Replica, ReplicaState};
+use quorate_proto::limit::fullest;
 use quorate_proto::quorate_v1::{KeyspaceSettings, KeyspaceStatus, MemberDrainResponse, ReplicaStatus};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -61,6 +62,7 @@ impl Statuses {
             let problems = self.cluster_problems(&record, &catalog, &survey);
             let mut status = describe(&record, self.cluster_id, &survey, problems);
             status.trash_entries = survey.members.values().map(|member| member.trash_entries).sum();
+            status.pending_promotions = self.pending_promotions(&catalog, &survey);
             statuses.push(status);
         }
         for record in records {
@@ -85,6 +87,13 @@ impl Statuses {
             is_ready: true,
             ..KeyspaceRecord::default()
         })
+    }
+
+    fn pending_promotions(&self, catalog: &Catalog, survey: &Survey) -> u32 {
+        let Some(autopilot) = &self.config.options.autopilot else { return 0 };
+        let learners = survey.members.iter().filter(|(_, surveyed)| surveyed.member.is_learner && surveyed.is_up());
+        let eligible = learners.filter(|(id, _)| !catalog.is_draining(**id)).count();
+        eligible.min(autopilot.cluster_size.saturating_sub(survey.voter_count())) as u32
     }
 
     /// The problems of the cluster's membership, which count as the default keyspace's.
@@ -185,6 +194,8 @@ fn describe(record: &KeyspaceRecord, id: ClusterId, survey: &Survey, problems: V
     let reports = record.replicas.iter().filter_map(|replica| survey.report(replica));
     status.quota_permille =
         reports.clone().filter_map(|it| it.size_bytes.saturating_mul(1000).checked_div(it.quota_bytes)).max();
+    let limits = fullest(reports.clone().flat_map(|report| &report.limits), |usage| *usage);
+    status.limits = limits.into_iter().map(|(_, usage)| usage.clone()).collect();
     if let Some(report) = leader.and_then(|it| survey.report(it)).or_else(|| reports.max_by_key(|it| it.revision)) {
         status.revision = report.revision;
         status.keys = report.keys;

@@ -23,6 +23,11 @@ pub(crate) fn redact(status: KeyspaceStatus) -> KeyspaceStatus {
     redacted.trash_entries = status.trash_entries;
     redacted.client_ca_not_after = status.client_ca_not_after;
     redacted.quota_permille = status.quota_permille;
+    redacted.pending_promotions = status.pending_promotions;
+    redacted.limits = status.limits;
+    for usage in &mut redacted.limits {
+        usage.hide_amount();
+    }
     redacted.alarms = status.alarms;
     redacted.backups = status.backups;
     redacted.replicas = status.replicas;

@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use quorate_proto::fleet_v1::{
     AuthSwitch, GroupMember, Leadership, LogPosition, MemberReport, ReplicaReport, ReplicaState,
 };
+use quorate_proto::quorate_v1::LimitUsage;
 use quorate_wal::GroupLog;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -132,6 +133,7 @@ fn report(replica: &Replica, catalog: &Catalog, config: &Config) -> Result<Repli
         disk_bytes: store.last_engine_usage().file_bytes,
         load: group.state.share.load(),
         auth: Some(AuthSwitch { applied_index: group.state.applied().index, is_enabled: store.auth().enabled() }),
+        limits: group.limits(config).into_iter().filter(LimitUsage::needs_attention).collect(),
         alarms: alarms::own(group),
         alarms_of_others: if role.is_leader { alarms::of_others(group) } else { Vec::new() },
         backups: if role.is_leader { group.archive_hold.reports() } else { Vec::new() },

@@ -3,7 +3,7 @@
 use super::disk_capacity::{Capacity, DiskUsage};
 use super::state_size::TableSizes;
 use crate::common::budget::StateShare;
-use crate::keyspace::quota::{HYSTERESIS_PERCENT, SpaceStatus};
+use crate::keyspace::quota::{HYSTERESIS_PERCENT, SpaceStatus, StateMemory};
 use crate::keyspace::{Group, GroupState};
 use quorate_core::Command;
 use quorate_storage::{EngineUsage, StorageError, Store};
@@ -110,7 +110,7 @@ impl SpaceMonitor {
         let has_capacity = self.is_replaying
             || self.check_disk(usage.file_bytes, stored, raised || group.storage_fault().is_some())?;
         group.space.record_disk_low(self.is_low);
-        let has_memory = self.is_replaying || self.has_memory(raised);
+        let has_memory = self.is_replaying || self.has_memory(&group, raised);
         self.is_replaying &= self.state.applied().index < self.recovery_index;
         // Holding two generations is temporary, so a shortage caused by it must not block writes across the cluster.
         if !raised && self.store.has_inactive_generation() {
@@ -184,7 +184,7 @@ impl SpaceMonitor {
     }
 
     /// Whether the key index, the leases, the users and the roles are within their memory limit.
-    fn has_memory(&mut self, is_raised: bool) -> bool {
+    fn has_memory(&mut self, group: &Group, is_raised: bool) -> bool {
         let index_bytes = self.store.metrics().index_bytes;
         let table_bytes = self.table_sizes.bytes(&self.store) as u64;
         let max = self.memory.update((index_bytes + table_bytes) as usize) as u64;
@@ -192,6 +192,8 @@ impl SpaceMonitor {
         // The tables first use the quarter beyond the limit, which is also for tombstones. An expiry cannot be rejected
         // as a large delete is, so a lease must stop growing while its tombstones fit.
         let excess = (table_bytes + self.store.largest_revocation_bytes()).saturating_sub(max / 4);
-        index_bytes + excess < max - margin
+        let is_full = index_bytes + excess >= max - margin;
+        *group.space.state_memory.lock() = StateMemory { index_bytes, excess_bytes: excess, bytes_max: max, is_full };
+        !is_full
     }
 }

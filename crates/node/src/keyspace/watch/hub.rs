@@ -83,6 +83,11 @@ impl WatchHub {
         self.publish(revision, &[]);
     }
 
+    /// What counts against the limit on watchers. Long keys count as several.
+    pub(crate) fn counted_watchers(&self) -> u64 {
+        self.metrics().watchers().max(self.metrics().watched_key_bytes() / KEY_BYTES_PER_WATCHER)
+    }
+
     /// The last revision that was published.
     pub fn published(&self) -> Revision {
         self.shared.published()

@@ -7,6 +7,7 @@ use crate::request::status::status;
 use prost::Message;
 use quorate_client::health::{self, Finding, Liveness, MemberObservation, Observation, Report, Thresholds};
 use quorate_node::{Error, MemberHealth, Node};
+use quorate_proto::limit::fullest;
 use quorate_proto::quorate_v1 as pb;
 use quorate_proto::state::without_alarms;
 use std::time::Duration;
@@ -76,6 +77,7 @@ pub async fn assess(ctx: &RequestContext, with_keyspaces: bool) -> Result<pb::Cl
         response.alarms.push(active);
     }
     let assessment = health::evaluate(&observation, &Thresholds::default());
+    response.limits = limits(&observation.members);
     response.severity = assessment.severity.to_string();
     response.summary = assessment.summary;
     response.findings = assessment.findings.into_iter().map(finding).collect();
@@ -110,10 +112,30 @@ fn observe(health: &MemberHealth, report: Report) -> MemberObservation {
     observed
 }
 
+fn limits(members: &[MemberObservation]) -> Vec<pb::LimitOverview> {
+    let usages = members.iter().flat_map(|member| member.limits().iter().map(move |usage| (member, usage)));
+    let usages = usages.filter(|(_, usage)| usage.max > 0 || usage.is_reached);
+    let mut overviews = Vec::new();
+    for (limit, (member, usage)) in fullest(usages, |(_, usage)| *usage) {
+        let mut overview = pb::LimitOverview::default();
+        overview.member_name = member.label();
+        overview.usage = Some(usage.clone());
+        overview.resource = limit.description().resource.to_owned();
+        overview.amount = usage.describe_amount().unwrap_or_default();
+        overview.holder = usage.describe_holder().unwrap_or_default();
+        overview.remedy = usage.remedy().to_owned();
+        overviews.push(overview);
+    }
+    overviews
+}
+
 fn finding(finding: Finding) -> pb::HealthFinding {
     let mut converted = pb::HealthFinding::default();
     converted.severity = finding.severity.to_string();
     converted.check = finding.check.to_string();
+    converted.cause = finding.cause.to_string();
+    converted.impact = finding.impact.to_owned();
+    converted.keyspaces = finding.keyspaces;
     converted.message = finding.message;
     converted.remedy = finding.remedy.to_owned();
     converted

@@ -11,6 +11,7 @@ use crate::request::limits::{Limit, Load, take_call};
 use crate::request::method::Method;
 use crate::request::status::status;
 use crate::telemetry::audit::outcome;
+use crate::telemetry::holders::Holding;
 use crate::transport::Body;
 use bytes::Bytes;
 use prost::Message;
@@ -27,7 +28,9 @@ const BATCH_BYTES: usize = 32 << 10;
 /// Opens a stream of watchers.
 pub fn watch(session: Session) -> Body {
     let (control, stream) = session.ctx.keyspace().watch_stream();
+    let watchers = session.ctx.metrics.watcher_holders.holding(session.ctx.node.keyspace_name(), session.ctx.remote);
     body(WatchResponses {
+        watchers,
         session,
         control,
         stream,
@@ -43,6 +46,7 @@ struct WatchResponses {
     session: Session,
     control: WatchControl,
     stream: WatchStream,
+    watchers: Holding,
     /// Create requests awaiting a response, in order.
     creates: VecDeque<Pending>,
     /// Watchers that requested fragmentation of large responses.
@@ -225,6 +229,7 @@ impl WatchResponses {
     fn send(&mut self, message: WatchMessage, out: &mut Outbox) {
         match message {
             WatchMessage::Created { watch_id, revision } => {
+                self.watchers.add();
                 let pending = self.creates.pop_front();
                 debug_assert!(matches!(pending, Some(Pending::Submitted { .. })), "watchers are created in order");
                 if let Some(Pending::Submitted { fragment, range }) = pending {
@@ -253,6 +258,7 @@ impl WatchResponses {
             WatchMessage::Events { watch_id, revision, events } => self.send_events(watch_id, revision, events, out),
             WatchMessage::Progress { watch_id, revision } => out.push(&self.response(watch_id, revision)),
             WatchMessage::Canceled { watch_id, revision, compact_revision } => {
+                self.watchers.release(1);
                 self.fragmenting.remove(&watch_id);
                 self.session.end.rights.remove_read(watch_id);
                 let mut cancel_reason = String::new();

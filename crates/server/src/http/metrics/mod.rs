@@ -4,7 +4,7 @@
 mod backup;
 mod tls;
 
-use crate::grpc::SharedState;
+use crate::grpc::{SharedState, limit_usage};
 use crate::os::filesystem;
 use crate::request::limits::{Limit, open_calls};
 use crate::request::method::Method;
@@ -58,6 +58,7 @@ pub fn scrape(shared: &SharedState) -> Scrape {
     health(&mut out, &shared.metrics);
     shared.findings.scrape(&mut out);
     clients(&mut out, shared);
+    limits(&mut out, shared);
     if let Some(log) = &shared.audit {
         audit(&mut out, log);
     }
@@ -152,7 +153,7 @@ fn calls(out: &mut Scrape, metrics: &Metrics) {
     }
     let help = "Requests rejected by a limit, by the flag that sets it.";
     let mut family = out.counter_vec("quorate_requests_refused_total", help, &["limit"]);
-    for limit in Limit::ALL {
+    for limit in Limit::ALL.into_iter().filter(|limit| limit.is_counted()) {
         family.sample([limit.label()], &metrics.rejected[limit as usize]);
     }
 }
@@ -245,8 +246,7 @@ fn clients(out: &mut Scrape, shared: &SharedState) {
     }
     let total = &shared.budgets.total;
     out.gauge("quorate_auth_passwords_queued", "Password checks running or queued.", total.passwords.queued());
-    let open = metrics.connections_accepted.get().saturating_sub(metrics.connections_closed.get());
-    out.gauge("quorate_connections_open", "Open client connections.", open);
+    out.gauge("quorate_connections_open", "Open client connections.", metrics.open_connections());
     closes(out, &metrics.closes);
     in_flight(out, total);
     let response_bytes = total.used(Use::Responses) + total.used(Use::SmallResponses);
@@ -254,6 +254,25 @@ fn clients(out: &mut Scrape, shared: &SharedState) {
     let (charged_bytes, budget_bytes) = total.charged_bytes();
     out.gauge("quorate_memory_charged_bytes", "Memory held for clients and jobs.", charged_bytes);
     out.gauge("quorate_memory_budget_bytes", "The most memory that clients and jobs may hold.", budget_bytes);
+}
+
+fn limits(out: &mut Scrape, shared: &SharedState) {
+    let usages = limit_usage::measure(shared, &shared.system);
+    let measured = || usages.iter().filter(|usage| usage.max > 0);
+    let help = "Bytes or items in use of each limit of the member and the default keyspace.";
+    let mut family = out.gauge_vec("quorate_limit_used", help, &["limit"]);
+    for usage in measured() {
+        family.sample([usage.limit.as_str()], usage.used);
+    }
+    let mut family = out.gauge_vec("quorate_limit_max", "The maximum of quorate_limit_used.", &["limit"]);
+    for usage in measured() {
+        family.sample([usage.limit.as_str()], usage.max);
+    }
+    let help = "Whether the limit rejects calls, or did so within the last minute.";
+    let mut family = out.gauge_vec("quorate_limit_reached", help, &["limit"]);
+    for usage in &usages {
+        family.sample([usage.limit.as_str()], usage.is_reached);
+    }
 }
 
 fn closes(out: &mut Scrape, closes: &CloseCounters) {

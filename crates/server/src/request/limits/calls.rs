@@ -1,8 +1,8 @@
 //! Sets the caps on calls, and charges each open call. Other calls cannot use up the allowances for renewals, watches,
 //! probes and remedies.
 
-use super::Limit;
 use super::account::CONNECTION_BYTES;
+use super::{Limit, OrMemory as _};
 use crate::request::class::Class;
 use quorate_node::budget::{Budget, Charge, Shortage, Use};
 use tonic::Status;

@@ -1,7 +1,7 @@
 //! Charges a call's requests and responses to its keyspace and its connection.
 
-use super::Limit;
 use super::account::{Account, Direction, Hold};
+use super::{Limit, OrMemory as _};
 use bytes::Bytes;
 use http::Extensions;
 use quorate_node::budget::{Budget, Charge, Use};
