@@ -536,15 +536,16 @@ def test_a_backup_is_up_to_date_only_if_no_finding_can_concern_it(page, daemons,
 
     page.route("**/quorate/overview", add_findings)
     visit(page, member, "backup/")
-    for severity, message, default, shop in [
-        ("WARNING", "member n1 has not archived the writes of the last 61s", "1 min 1 s behind", "Up to date"),
-        ("CRITICAL", "keyspaces a, shop have a backup that lacks the writes of the last 901s", "Up to date", "behind"),
-        ("WARNING", "member n1 is late with its uploads", "Needs attention", "Needs attention"),
-        ("WARNING", "keyspace shop has a slow backup", "Up to date", "Needs attention"),
-        ("WARNING", "keyspaces a, b and 3 more have a slow backup", "Up to date", "Unknown"),
-        ("OK", "the backup was not checked", "Unknown", "Unknown"),
+    for severity, cause, keyspaces, default, shop in [
+        ("WARNING", "backup_lag", [], "1 min 1 s behind", "Up to date"),
+        ("CRITICAL", "backup_lag", ["a", "shop"], "Up to date", "behind"),
+        ("WARNING", "of_a_later_version", [], "Needs attention", "Needs attention"),
+        ("WARNING", "of_a_later_version", ["shop"], "Up to date", "Needs attention"),
+        ("WARNING", "of_a_later_version", ["a", "b"], "Up to date", "Up to date"),
+        ("OK", "backup_unchecked", [], "Unknown", "Unknown"),
     ]:
-        findings[:] = [{"severity": severity, "check": "backup", "message": message, "remedy": "Wait"}]
+        finding = {"severity": severity, "check": "backup", "cause": cause, "keyspaces": keyspaces}
+        findings[:] = [{**finding, "message": "any wording", "remedy": "Wait"}]
         expect(fact(page, "State")).to_have_text(default)
         expect(page.locator("tbody tr", has=link(page, "shop"))).to_contain_text(shop)
     page.unroute_all(behavior="ignoreErrors")

@@ -13,21 +13,21 @@ use quorate_tests::syncs;
 use quorate_tests::tools::{in_path, skip};
 use serde_json::Value;
 
-const OK: i32 = 0;
-const WARNING: i32 = 1;
-const CRITICAL: i32 = 2;
+pub const OK: i32 = 0;
+pub const WARNING: i32 = 1;
+pub const CRITICAL: i32 = 2;
 const UNKNOWN: i32 = 3;
 
 /// Keeps the test machine's own disk from affecting the result. Later flags override these.
 const LENIENT: [&str; 2] = ["--warning-disk=100", "--warning-fsync=1h"];
 
-struct Checker {
+pub struct Checker {
     quorate: Quorate,
     endpoints: String,
 }
 
 impl Checker {
-    fn new(endpoints: &[String]) -> Self {
+    pub fn new(endpoints: &[String]) -> Self {
         Self { quorate: Quorate::find().expect("Quorate is under test"), endpoints: endpoints.join(",") }
     }
 
@@ -39,18 +39,18 @@ impl Checker {
 
     /// Waits for a check that exits with `code` and prints `text`.
     #[track_caller]
-    fn wait_for(&self, flags: &[&str], code: i32, text: &str) -> String {
+    pub fn wait_for(&self, flags: &[&str], code: i32, text: &str) -> String {
         let matches = |(actual, output): &(i32, String)| *actual == code && output.contains(text);
         eventually_blocking(&format!("{code} and {text:?} for {flags:?}"), || accept_if(self.run(flags), matches)).1
     }
 
     #[track_caller]
-    fn wait_for_json(&self, flags: &[&str], code: i32, text: &str) -> Value {
+    pub fn wait_for_json(&self, flags: &[&str], code: i32, text: &str) -> Value {
         serde_json::from_str(&self.wait_for(&[flags, &["-w", "json"]].concat(), code, text)).unwrap()
     }
 }
 
-async fn start(spec: ClusterSpec) -> Option<Cluster> {
+pub async fn start(spec: ClusterSpec) -> Option<Cluster> {
     Quorate::find()?;
     Cluster::start(spec).await
 }
@@ -62,10 +62,10 @@ async fn a_filling_quota_warns_before_the_alarm() {
     let client = Client::connect(cluster.endpoints(), ConnectOptions::new().timeout(WAIT_TIMEOUT)).await.unwrap();
     client.put("large", vec![0u8; 600_000], None).await.unwrap();
     let flags = ["--warning-disk=50", "--critical-disk=100"];
-    checker.wait_for(&flags, WARNING, "% of its quota. Raise the");
+    checker.wait_for(&flags, WARNING, "current keys are 100% of the records). Raise the");
     checker.wait_for(&["--warning-disk=0", "--critical-disk=0"], CRITICAL, "% of its data disk. Enlarge the disk");
     assert!(client.put("larger", vec![0u8; 600_000], None).await.unwrap_err().is_no_space());
-    checker.wait_for(&[], CRITICAL, "QUORATE CRITICAL - member m0 has a NOSPACE alarm");
+    checker.wait_for(&[], CRITICAL, "QUORATE CRITICAL - member m0 has a NOSPACE alarm, because the quota is full");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -5,6 +5,7 @@ mod auth;
 mod backup;
 mod browse;
 mod bursts;
+mod causes;
 mod cert_command;
 mod certificates;
 mod check_health;

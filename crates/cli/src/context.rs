@@ -36,6 +36,8 @@ pub struct Context {
     pub has_explicit_timeout: bool,
     /// Where [`GlobalOptions::endpoints`] come from.
     pub endpoint_source: EndpointSource,
+    /// The command's name and its key, if it takes one, for hints.
+    pub keyed_command: Option<(String, Vec<u8>)>,
     /// The long names of the global options on the command line.
     flags: Vec<String>,
     /// Cached so that the user is prompted once, however many clients authenticate.
@@ -59,6 +61,7 @@ impl Context {
             options,
             has_explicit_timeout,
             endpoint_source: EndpointSource::Given,
+            keyed_command: None,
             flags: Vec::new(),
             prompted_password: OnceLock::new(),
             is_for_outages: false,

@@ -4,6 +4,7 @@
 
 use std::error::Error as StdError;
 
+use quorate_proto::limit::Limit;
 use quorate_proto::state::REPLACES_LOST_CLUSTER;
 use tonic::{Code, ConnectError, Status};
 
@@ -196,7 +197,9 @@ impl Error {
         let limit = status.metadata().get("quorate-limit").and_then(|limit| limit.to_str().ok());
         let message = match limit {
             // This one has no flag.
-            Some("backlog") => format!("{} (the member is overloaded; retry after a pause)", status.message()),
+            Some(label) if Limit::parse(label) == Some(Limit::Backlog) => {
+                format!("{} (the member is overloaded; retry after a pause)", status.message())
+            }
             Some(limit) => format!("{} (--{limit})", status.message()),
             None => status.message().to_owned(),
         };

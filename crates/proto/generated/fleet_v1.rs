@@ -950,6 +950,9 @@ pub struct ReplicaReport {
     /// Not set by version 0.4.0.
     #[prost(message, optional, tag = "29")]
     pub auth: ::core::option::Option<AuthSwitch>,
+    /// The limits that are reached or nearly so.
+    #[prost(message, repeated, tag = "50")]
+    pub limits: ::prost::alloc::vec::Vec<crate::quorate_v1::LimitUsage>,
 }
 /// Whether authentication is on in a replica that has applied the log up to this index.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

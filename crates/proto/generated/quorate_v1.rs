@@ -537,6 +537,55 @@ pub struct MemberReportResponse {
     /// Whether the member's process is close to its memory limit. Set only in the default keyspace.
     #[prost(bool, tag = "30")]
     pub is_short_of_memory: bool,
+    /// The keyspace's limits on this member and, in the default keyspace, those of the whole member. Empty from version
+    /// 0.4.0 and earlier.
+    #[prost(message, repeated, tag = "50")]
+    pub limits: ::prost::alloc::vec::Vec<LimitUsage>,
+    /// Set in the default keyspace if the member's flags advertise other peer URLs than the cluster has stored for it.
+    #[prost(message, optional, tag = "51")]
+    pub peer_url_mismatch: ::core::option::Option<PeerUrlMismatch>,
+    /// Set in a named keyspace if the member votes in the default keyspace, and is receiving a snapshot of that.
+    #[prost(bool, tag = "52")]
+    pub is_receiving_default_keyspace: bool,
+}
+/// How much of one limit is in use.
+#[non_exhaustive]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LimitUsage {
+    /// The limit's name, such as `quota` or `max-leases`.
+    #[prost(string, tag = "1")]
+    pub limit: ::prost::alloc::string::String,
+    /// In bytes or items. Both are 0 if the limit has no measurement.
+    #[prost(uint64, tag = "2")]
+    pub used: u64,
+    #[prost(uint64, tag = "3")]
+    pub max: u64,
+    /// Whether it rejects calls. A limit of the whole member counts for a minute after its last rejection.
+    #[prost(bool, tag = "4")]
+    pub is_reached: bool,
+    /// What uses most of it: `history`, `keys`, `leases`, `keyspace` or `client`. Empty if that is not known.
+    #[prost(string, tag = "5")]
+    pub holder: ::prost::alloc::string::String,
+    /// The keyspace's name or the client's address. Only for the cluster's administrator.
+    #[prost(string, tag = "6")]
+    pub holder_name: ::prost::alloc::string::String,
+    /// The holder's part of `used`. History and keys are counted in records.
+    #[prost(uint32, tag = "7")]
+    pub holder_percent: u32,
+    /// Whether `used` is a percentage, because the caller may not know the amount.
+    #[prost(bool, tag = "8")]
+    pub is_percentage: bool,
+}
+/// The peer URLs of a member that seems to have moved.
+#[non_exhaustive]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerUrlMismatch {
+    /// Where the other members dial it.
+    #[prost(string, repeated, tag = "1")]
+    pub stored: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The value of `--initial-advertise-peer-urls`.
+    #[prost(string, repeated, tag = "2")]
+    pub advertised: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A bucket of a latency histogram. Buckets are in ascending order, and empty ones are omitted.
 #[non_exhaustive]
@@ -2959,6 +3008,12 @@ pub struct KeyspaceStatus {
     /// Identifies the history that the leader continues, and changes with each recovery. 0 if unknown.
     #[prost(uint64, tag = "30")]
     pub history_id: u64,
+    /// The limits that are reached or nearly so, each on the replica that is closest to it.
+    #[prost(message, repeated, tag = "50")]
+    pub limits: ::prost::alloc::vec::Vec<LimitUsage>,
+    /// In the default keyspace: the number of running learners that autopilot has yet to promote.
+    #[prost(uint32, tag = "51")]
+    pub pending_promotions: u32,
 }
 /// An alarm that has not been cleared in a keyspace.
 #[non_exhaustive]
@@ -4190,6 +4245,29 @@ pub struct ClusterOverviewResponse {
     /// The caller's name, from its token or its certificate. Empty while authentication is off.
     #[prost(string, tag = "10")]
     pub user: ::prost::alloc::string::String,
+    /// The limits that have a measurement or reject calls, fullest first.
+    #[prost(message, repeated, tag = "50")]
+    pub limits: ::prost::alloc::vec::Vec<LimitOverview>,
+}
+/// One limit, on the member that is closest to it.
+#[non_exhaustive]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LimitOverview {
+    #[prost(string, tag = "1")]
+    pub member_name: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub usage: ::core::option::Option<LimitUsage>,
+    /// The rest is for people. What the limit counts, such as `leases`.
+    #[prost(string, tag = "3")]
+    pub resource: ::prost::alloc::string::String,
+    /// Such as `920 of 1000`. Empty without a measurement.
+    #[prost(string, tag = "4")]
+    pub amount: ::prost::alloc::string::String,
+    /// What uses most of it, if that is known.
+    #[prost(string, tag = "5")]
+    pub holder: ::prost::alloc::string::String,
+    #[prost(string, tag = "6")]
+    pub remedy: ::prost::alloc::string::String,
 }
 /// The state of one member.
 #[non_exhaustive]
@@ -4230,6 +4308,15 @@ pub struct HealthFinding {
     pub message: ::prost::alloc::string::String,
     #[prost(string, tag = "4")]
     pub remedy: ::prost::alloc::string::String,
+    /// Why, such as `no_quorum` or `backup_lag`. Programs should match on this and not on the message.
+    #[prost(string, tag = "50")]
+    pub cause: ::prost::alloc::string::String,
+    /// What applications suffer. Empty if they notice nothing yet.
+    #[prost(string, tag = "51")]
+    pub impact: ::prost::alloc::string::String,
+    /// The named keyspaces that it concerns. Empty if it is about the selected keyspace or the cluster.
+    #[prost(string, repeated, tag = "52")]
+    pub keyspaces: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Generated client implementations.
 pub mod overview_client {

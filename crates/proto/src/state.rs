@@ -185,6 +185,11 @@ impl<'a> MemberError<'a> {
     }
 }
 
+/// Whether the error of a call is a member's response, as opposed to a failure to get one.
+pub fn is_from_member(error: &str) -> bool {
+    error.starts_with("quorate: ") || error.starts_with("etcdserver: ")
+}
+
 /// A member's errors apart from its alarms, with which it still votes.
 pub fn without_alarms(errors: &[String]) -> Vec<String> {
     errors.iter().filter(|error| !matches!(MemberError::parse(error), MemberError::Alarm { .. })).cloned().collect()

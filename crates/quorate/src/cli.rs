@@ -262,7 +262,9 @@ pub fn parse(arguments: &[OsString]) -> Result<Invocation, ExitCode> {
         Ok((cli, matches)) => {
             let given = command.get_arguments().filter(|option| is_explicit(&matches, option.get_id().as_str()));
             let flags = given.filter_map(clap::Arg::get_long).map(str::to_owned).collect();
-            Ok(Invocation { command: cli.command, context: Context::from_command_line(cli.options, flags) })
+            let mut context = Context::from_command_line(cli.options, flags);
+            context.keyed_command = keyed_command(&command, &matches);
+            Ok(Invocation { command: cli.command, context })
         }
         Err(error) if is_help(&error) => {
             let path = subcommand_path(&command, arguments);
@@ -281,7 +283,7 @@ pub fn parse(arguments: &[OsString]) -> Result<Invocation, ExitCode> {
             Err(exit_code(&error))
         }
         Err(error) => {
-            let error = with_synonyms(error);
+            let error = with_synonyms(error, &command, arguments);
             // A failure to print the error cannot be reported.
             let _ = error.print();
             if error.use_stderr() && is_health_check(&command, arguments) {
@@ -292,16 +294,43 @@ pub fn parse(arguments: &[OsString]) -> Result<Invocation, ExitCode> {
     }
 }
 
-/// For a word that names a feature, suggests its commands instead of those that are spelled like it.
-fn with_synonyms(mut error: clap::Error) -> clap::Error {
-    let commands: &[&str] = match context(&error, ContextKind::InvalidSubcommand) {
+/// The name and the first argument of a command for which that is a key or a prefix.
+fn keyed_command(root: &Command, matches: &ArgMatches) -> Option<(String, Vec<u8>)> {
+    const KEYED: [&str; 10] = ["put", "get", "del", "watch", "ls", "du", "history", "diff", "lock", "elect"];
+    let (name, matches) = matches.subcommand().filter(|(name, _)| KEYED.contains(name))?;
+    let argument = root.find_subcommand(name)?.get_positionals().next()?;
+    let key = matches.get_raw(argument.get_id().as_str())?.next()?;
+    Some((name.to_owned(), key.as_encoded_bytes().to_vec()))
+}
+
+/// For a word that names a feature, suggests its commands instead of those that are spelled like it. Never suggests an
+/// abbreviation that the help does not list.
+fn with_synonyms(mut error: clap::Error, root: &Command, arguments: &[OsString]) -> clap::Error {
+    let word = context(&error, ContextKind::InvalidSubcommand);
+    let before = arguments.split(|argument| argument == word).next().unwrap_or_default();
+    let is_top_level = subcommand_path(root, before).is_empty();
+    let synonyms: &[&str] = match word {
         "undo" | "rollback" => &["quorate revert"],
         "undelete" => &["quorate keyspace undelete", "quorate revert"],
         "restore" => &["quorate backup restore", "quorate snapshot restore", "quorate keyspace restore"],
-        _ => return error,
+        _ if !is_top_level => return error,
+        "rm" | "remove" | "delete" => &["quorate del"],
+        "set" | "write" => &["quorate put"],
+        "console" | "dashboard" => &["quorate ui"],
+        "health" => &["quorate check health"],
+        "info" => &["quorate status"],
+        _ => &[],
     };
-    let commands = commands.iter().map(ToString::to_string).collect();
-    error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(commands));
+    let mut commands: Vec<String> = synonyms.iter().map(ToString::to_string).collect();
+    if let Some(ContextValue::Strings(similar)) = error.remove(ContextKind::SuggestedSubcommand)
+        && commands.is_empty()
+    {
+        commands = similar;
+        commands.retain(|name| root.get_subcommands().any(|command| command.get_name() == name));
+    }
+    if !commands.is_empty() {
+        error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(commands));
+    }
     error
 }
 
@@ -535,6 +564,28 @@ mod tests {
         }
     }
 
+    fn suggestion(words: &str) -> String {
+        let arguments: Vec<OsString> = format!("quorate {words} -h").split(' ').map(OsString::from).collect();
+        with_synonyms(command().try_get_matches_from(&arguments).unwrap_err(), &command(), &arguments).to_string()
+    }
+
+    #[test]
+    fn no_hidden_abbreviation_or_unrelated_command_is_suggested() {
+        for (words, unwanted) in [("rx", "'r'"), ("conx", "'con'"), ("member rm", "quorate del")] {
+            let said = suggestion(words);
+            assert!(!said.contains(unwanted), "{said}");
+        }
+    }
+
+    #[test]
+    fn the_key_of_a_command_is_kept_for_hints() {
+        for (line, key) in [("put a b", Some("a")), ("get a --prefix", Some("a")), ("move-leader 1", None)] {
+            let arguments: Vec<OsString> = format!("quorate {line}").split(' ').map(OsString::from).collect();
+            let kept = parse(&arguments).ok().unwrap().context.keyed_command;
+            assert_eq!(kept.map(|(_, key)| key), key.map(Vec::from), "{line}");
+        }
+    }
+
     #[test]
     fn the_name_of_a_feature_leads_to_its_command() {
         for (word, expected) in [
@@ -542,8 +593,11 @@ mod tests {
             ("undelete", "'quorate keyspace undelete'"),
             ("restore", "'quorate backup restore'"),
             ("histroy", "'history'"),
+            ("rm", "'quorate del'"),
+            ("set", "'quorate put'"),
+            ("health", "'quorate check health'"),
         ] {
-            let said = with_synonyms(command().try_get_matches_from(["quorate", word, "-h"]).unwrap_err()).to_string();
+            let said = suggestion(word);
             assert!(said.contains(expected), "{said}");
         }
     }

@@ -120,7 +120,19 @@ interface BackupReport {
 interface Finding {
   severity: "OK" | "WARNING" | "CRITICAL";
   check: string;
+  cause?: string;
+  impact?: string;
+  keyspaces?: string[];
   message: string;
+  remedy: string;
+}
+
+interface Limit {
+  member_name: string;
+  usage: { limit: string; used?: string; max?: string; is_reached?: boolean };
+  resource: string;
+  amount?: string;
+  holder?: string;
   remedy: string;
 }
 
@@ -158,6 +170,7 @@ interface Overview {
   severity: "OK" | "WARNING" | "CRITICAL";
   summary: string;
   findings?: Finding[];
+  limits?: Limit[];
 }
 
 interface LoadSource {

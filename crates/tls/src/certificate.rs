@@ -20,6 +20,11 @@ pub struct Certificate {
 }
 
 impl Certificate {
+    /// Parses the first certificate in a PEM file. `None` if that fails.
+    pub fn from_pem(file: &[u8]) -> Option<Self> {
+        Self::parse(crate::pem::certificates(file).ok()?.first()?).ok()
+    }
+
     /// Parses a DER certificate.
     ///
     /// # Errors

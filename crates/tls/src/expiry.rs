@@ -29,9 +29,8 @@ impl Expiry {
         };
         let chain: Vec<_> = chain.iter().filter_map(|der| decode(der).ok()).collect();
         let trusted: Vec<_> = trusted.iter().filter_map(|der| decode(der).ok()).collect();
-        let root_of = |link: &X509Certificate<'_>| {
-            trusted.iter().filter(|ca| link.issuer() == ca.subject()).map(validity).max()
-        };
+        let root_of =
+            |link: &X509Certificate<'_>| trusted.iter().filter(|ca| link.issuer() == ca.subject()).map(validity).max();
         let until = |links: usize, root| chain.iter().take(links).skip(1).map(validity).chain(root).min();
         let paths = chain.iter().enumerate().filter_map(|(index, link)| until(index + 1, Some(root_of(link)?)));
         let (ca, ca_start) = paths.max().or_else(|| until(chain.len(), trusted.iter().map(validity).min())).unzip();

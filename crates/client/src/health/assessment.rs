@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use super::Check;
+use super::{Cause, Check};
 
 /// How urgent a finding is, least urgent first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -89,12 +89,25 @@ pub struct Finding {
     pub severity: Severity,
     /// What it is about.
     pub check: Check,
+    /// Why it was found.
+    pub cause: Cause,
+    /// What applications suffer. Empty if they notice nothing yet.
+    pub impact: &'static str,
+    /// The named keyspaces that it concerns. Empty if it is about the selected keyspace or the cluster.
+    pub keyspaces: Vec<String>,
     /// The member that it concerns, as in [`MemberObservation::label`](super::MemberObservation::label).
     pub member: Option<String>,
     /// What is wrong.
     pub message: String,
     /// What to do about it.
     pub remedy: &'static str,
+}
+
+impl Finding {
+    /// The message, followed by the impact if there is one.
+    pub fn headline(&self) -> String {
+        if self.impact.is_empty() { self.message.clone() } else { format!("{}; {}", self.message, self.impact) }
+    }
 }
 
 /// The worst value among the members for each measurement. `None` if no member provided it.
@@ -127,9 +140,9 @@ pub struct Measurements {
 pub struct Assessment {
     /// The severity of the worst finding.
     pub severity: Severity,
-    /// The worst finding, or the state of the cluster if it is healthy.
+    /// The [headline](Finding::headline) of the first finding, or the state of the cluster if it is healthy.
     pub summary: String,
-    /// Worst first.
+    /// Worst first. At equal severity, those that applications notice come first.
     pub findings: Vec<Finding>,
     /// The values that were compared with the thresholds.
     pub measurements: Measurements,

@@ -1,4 +1,4 @@
-//! Findings about the continuous backup. The web console's `backup.js` recognizes some of them by their wording.
+//! Findings about the continuous backup.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
@@ -6,7 +6,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use quorate_proto::quorate_v1::{BackupReport, KeyspaceStatus};
 
 use super::evaluate::Evaluator;
-use super::{Check, MemberObservation, Report, Severity};
+use super::{Cause, MemberObservation, Report, Severity};
 
 /// How long a gap stays a finding.
 const RECENT_GAP: Duration = Duration::from_hours(1);
@@ -23,7 +23,7 @@ const RIVAL_REMEDY: &str = "Stop any copy, and compare the timelines with `quora
     from the other one, then run `quorate backup retire URL --timeline ID`";
 
 fn backup_of(member: &MemberObservation) -> Option<&BackupReport> {
-    if let Report::Received(report) = &member.report { report.backup.as_ref() } else { None }
+    member.received()?.backup.as_ref()
 }
 
 /// Whether the keyspace is limited to some zones, and is therefore not in the cluster's backup.
@@ -51,13 +51,13 @@ impl Evaluator<'_> {
             Report::Received(_) | Report::Unsupported => {
                 let problem = "is the leader but has no --backup-url, so nothing is archived".to_owned();
                 let remedy = "Give every member the same --backup-url";
-                self.flag(Severity::Warning, Check::Backup, leader.label(), problem, remedy);
+                self.flag(Severity::Warning, Cause::BackupMissing, leader.label(), problem, remedy);
             }
             Report::NotRequested | Report::Failed(_) => {
                 let message = "the backup was not checked, because only the leader reports on it".to_owned();
                 self.add(
                     Severity::Ok,
-                    Check::Backup,
+                    Cause::BackupUnchecked,
                     message,
                     "Run `quorate check health --cluster` while the leader is up",
                 );
@@ -72,19 +72,34 @@ impl Evaluator<'_> {
             let lag = Duration::from_millis(report.lag_millis);
             self.measurements.backup_lag = self.measurements.backup_lag.max(Some(lag));
             let severity = self.thresholds.backup_lag.severity(|limit| lag > *limit);
-            problems.push((severity, format!("has not archived the writes of the last {}s", lag.as_secs()), remedy));
+            problems.push((
+                severity,
+                Cause::BackupLag,
+                format!("has not archived the writes of the last {}s", lag.as_secs()),
+                remedy,
+            ));
         }
         if report.is_error_in_history {
             let problem = format!("found damage in the older part of the backup: {}", report.error);
-            problems.push((Severity::Warning, problem, HISTORY_REMEDY));
+            problems.push((Severity::Warning, Cause::BackupDamaged, problem, HISTORY_REMEDY));
         } else if !report.error.is_empty() {
-            problems.push((Severity::Warning, format!("cannot write the backup: {}", report.error), remedy));
+            problems.push((
+                Severity::Warning,
+                Cause::BackupFailing,
+                format!("cannot write the backup: {}", report.error),
+                remedy,
+            ));
         }
         if self.has_recent_gap(report) {
-            problems.push((Severity::Warning, "recorded a gap in the backup within the last hour".into(), GAP_REMEDY));
+            problems.push((
+                Severity::Warning,
+                Cause::BackupGap,
+                "recorded a gap in the backup within the last hour".into(),
+                GAP_REMEDY,
+            ));
         }
-        for (severity, problem, remedy) in problems {
-            self.flag(severity, Check::Backup, member.label(), problem, remedy);
+        for (severity, cause, problem, remedy) in problems {
+            self.flag(severity, cause, member.label(), problem, remedy);
         }
     }
 
@@ -97,7 +112,7 @@ impl Evaluator<'_> {
         {
             if !timelines.is_empty() {
                 let message = format!("{problem} in timeline {}", timelines.join(", "));
-                self.add(Severity::Warning, Check::Backup, message, remedy);
+                self.add(Severity::Warning, Cause::BackupTimelines, message, remedy);
             }
         }
     }
@@ -120,7 +135,7 @@ impl Evaluator<'_> {
             let keys: Vec<_> = first_users.iter().map(|(key, user)| format!("{key} on {user}")).collect();
             let message = format!("members encrypt the backup with different keys: {}", keys.join(", "));
             let remedy = "Give every member the same key, or finish the rotation. Keep all of these keys for restores";
-            self.add(Severity::Warning, Check::Backup, message, remedy);
+            self.add(Severity::Warning, Cause::BackupKeys, message, remedy);
         }
     }
 
@@ -142,11 +157,11 @@ impl Evaluator<'_> {
             led.iter().copied().filter(|it| has_cluster_backup && it.backups.is_empty()).partition(|it| is_limited(it));
         let problem = "no backup, because the cluster's leaves out keyspaces that are limited to some zones";
         let remedy = "Run `quorate keyspace update NAME --backup-url URL` with a store in those zones";
-        self.flag_keyspaces(Severity::Warning, Check::Backup, &limited, problem, remedy);
+        self.flag_keyspaces(Severity::Warning, Cause::BackupMissing, &limited, problem, remedy);
         let problem = "no backup, because the leader has no --backup-url or runs an earlier version";
         self.flag_keyspaces(
             Severity::Warning,
-            Check::Backup,
+            Cause::BackupMissing,
             &others,
             problem,
             "Give every member the same --backup-url and version",
@@ -164,18 +179,18 @@ impl Evaluator<'_> {
         let failing = with(&|report| !report.error.is_empty());
         let with_gap = with(&|report| self.has_recent_gap(report));
         let problem = format!("a backup that lacks the writes of the last {}s", lag_millis / 1000);
-        self.flag_keyspaces(lag_severity, Check::Backup, &lagging, &problem, STORE_REMEDY);
+        self.flag_keyspaces(lag_severity, Cause::BackupLag, &lagging, &problem, STORE_REMEDY);
         let error = reports().map(|report| report.error.as_str()).find(|error| !error.is_empty()).unwrap_or_default();
         self.flag_keyspaces(
             Severity::Warning,
-            Check::Backup,
+            Cause::BackupFailing,
             &failing,
             &format!("a failing backup: {error}"),
             STORE_REMEDY,
         );
         self.flag_keyspaces(
             Severity::Warning,
-            Check::Backup,
+            Cause::BackupGap,
             &with_gap,
             "a backup with a gap within the last hour",
             GAP_REMEDY,

@@ -1,14 +1,14 @@
 //! The kinds of findings, the order in which they are looked for, and the rules for the cluster as a whole.
 //!
-//! To add a kind, list it in `checks!`, call its rule from `run_checks`, and give it a row in HEALTH-CHECKS.md. The
-//! commands, the console, the operator, the metric and its alert then show it.
+//! A kind groups several [causes](super::Cause), and has a row in HEALTH-CHECKS.md.
 
 use std::fmt;
 
-use quorate_proto::state::Alarm;
+use quorate_proto::state::is_from_member;
 
 use super::evaluate::Evaluator;
-use super::{Liveness, MemberObservation, Observation, Report, Severity};
+use super::members::describe_move;
+use super::{Cause, Liveness, MemberObservation, Report, Severity};
 
 macro_rules! checks {
     ($($(#[$doc:meta])* $variant:ident = $name:literal,)*) => {
@@ -62,6 +62,8 @@ checks! {
     Auth = "auth",
     /// A member is close to its memory limit, and delays or rejects large requests.
     Memory = "memory",
+    /// Another limit is reached, or nearly so.
+    Limit = "limit",
 }
 
 impl fmt::Display for Check {
@@ -77,6 +79,7 @@ impl Evaluator<'_> {
         self.alarms();
         self.endpoints();
         self.members();
+        self.limits();
         self.encryption();
         self.backup();
         self.keyspaces();
@@ -88,50 +91,41 @@ impl Evaluator<'_> {
     fn quorum(&mut self) {
         let voters = self.observation.members.iter().filter(|member| !member.is_learner);
         let up = voters.clone().filter(|member| member.liveness == Liveness::Up && !member.is_cut_off).count();
-        let total = voters.count();
+        let total = voters.clone().count();
         self.measurements.voters_up = up;
         self.measurements.voters = total;
         let Some(error) = &self.observation.quorum_error else { return };
-        let (message, remedy) = if self.observation.members.is_empty() {
+        if self.observation.members.is_empty() {
+            let remedy =
+                "Check that a majority of the members is running, and that --endpoints and the TLS options are right";
+            self.add(Severity::Critical, Cause::NoEndpoint, format!("no endpoint is available: {error}"), remedy);
+            return;
+        }
+        let count = format!("no quorum: {up} of {total} voters up, {} needed", total / 2 + 1);
+        let moved: Vec<_> =
+            voters.filter_map(|member| Some(format!("{} {}", member.label(), describe_move(member)?))).collect();
+        let (cause, message, remedy) = if !moved.is_empty() {
             (
-                format!("no endpoint is available: {error}"),
-                "Check that a majority of the members is running, and that --endpoints and the TLS options are right",
+                Cause::MembersMoved,
+                format!("{count}, and the stored peer URLs differ from the flags: {}", moved.join(", ")),
+                "Members dial only the stored URLs. Make a majority reachable there, and then move one member at a \
+                 time with `quorate member update`. If the old addresses are gone for good, run `quorate recover`",
             )
         } else if up > total / 2 {
             (
+                Cause::NoQuorum,
                 format!("no quorum although {up} of {total} voters are up: {error}"),
                 "Check the peer network and the members' logs for failed elections or a stalled disk",
             )
         } else {
             (
-                format!("no quorum: {up} of {total} voters up, {} needed", total / 2 + 1),
+                Cause::NoQuorum,
+                count,
                 "Start the stopped members or repair the network. \
                  If a majority is permanently lost, run `quorate recover`",
             )
         };
-        self.add(Severity::Critical, Check::Quorum, message, remedy);
-    }
-
-    fn alarms(&mut self) {
-        let Observation { alarms, members, .. } = self.observation;
-        self.measurements.alarms = alarms.len();
-        for (id, alarm) in alarms {
-            let member = members.iter().find(|member| member.id == *id);
-            let label = member.map_or_else(|| format!("{id:x}"), MemberObservation::label);
-            let remedy = match Alarm::parse(alarm) {
-                Alarm::NoSpace => {
-                    "If the disk is full, free or enlarge it, or remove the member. Otherwise raise \
-                     --quota-backend-bytes, or a named keyspace's quota with `quorate keyspace update`. Deleting keys \
-                     and running `quorate compaction` also makes room, but discards the history that a revert needs"
-                }
-                Alarm::Corrupt => {
-                    "Check the member's log. Unless it rebuilds itself, stop it and run `quorate member replace`; with \
-                     autopilot (--join), restart it with an empty data directory instead"
-                }
-                Alarm::Unknown => "Check the member's log, fix the cause and run `quorate alarm disarm`",
-            };
-            self.flag(Severity::Critical, Check::Alarm, label, format!("has a {alarm} alarm"), remedy);
-        }
+        self.add(Severity::Critical, cause, message, remedy);
     }
 
     fn encryption(&mut self) {
@@ -145,7 +139,7 @@ impl Evaluator<'_> {
         for member in members.iter().filter(|member| is_encrypted(member) == Some(false)) {
             let problem = format!("does not encrypt its data, although {} does", encrypted.label());
             let remedy = "Restart it with the same --encryption-key-file as the others";
-            self.flag(Severity::Warning, Check::Encryption, member.label(), problem, remedy);
+            self.flag(Severity::Warning, Cause::MixedEncryption, member.label(), problem, remedy);
         }
     }
 
@@ -155,13 +149,19 @@ impl Evaluator<'_> {
             let remedy = "Keep clients away from it, because it has other data. Check the address, and that \
                           member's data directory and cluster token";
             // Clients would spread their writes over both. The one that was not checked may also be the intended one.
-            self.add(Severity::Critical, Check::Endpoint, message, remedy);
+            self.add(Severity::Critical, Cause::ForeignEndpoint, message, remedy);
         }
         for (url, error) in &self.observation.failed_endpoints {
-            let message = format!("endpoint {url} does not respond: {error}");
-            let remedy = "Unless the member is starting or catching up, check the address, its client \
-                          listener and its certificate";
-            self.add(Severity::Warning, Check::Endpoint, message, remedy);
+            if is_from_member(error) {
+                let message = format!("endpoint {url} serves no data: {error}");
+                let remedy = "Wait if it is starting or catching up. Otherwise its log says what it waits for";
+                self.add(Severity::Warning, Cause::UnreadyEndpoint, message, remedy);
+            } else {
+                let message = format!("endpoint {url} does not respond: {error}");
+                let remedy = "Unless the member is starting or catching up, check the address, its client \
+                              listener and its certificate";
+                self.add(Severity::Warning, Cause::SilentEndpoint, message, remedy);
+            }
         }
     }
 }

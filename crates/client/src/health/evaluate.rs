@@ -1,6 +1,6 @@
 //! Turns an [`Observation`] into findings. Does no I/O and reads no clock.
 
-use super::{Assessment, Check, Finding, Liveness, Measurements, Observation, Severity, Thresholds};
+use super::{Assessment, Cause, Check, Finding, Liveness, Measurements, Observation, Severity, Thresholds};
 
 /// Compares an observation with thresholds.
 pub fn evaluate(observation: &Observation, thresholds: &Thresholds) -> Assessment {
@@ -9,7 +9,12 @@ pub fn evaluate(observation: &Observation, thresholds: &Thresholds) -> Assessmen
     evaluator.run_checks();
     let Evaluator { mut findings, measurements, .. } = evaluator;
     findings.sort_by_key(|finding| {
-        (std::cmp::Reverse(finding.severity), finding.check != Check::SplitBrain, finding.check)
+        (
+            std::cmp::Reverse(finding.severity),
+            finding.check != Check::SplitBrain,
+            finding.impact.is_empty(),
+            finding.check,
+        )
     });
     let severity = findings.first().map_or(Severity::Ok, |finding| finding.severity);
     let summary = match findings.iter().filter(|finding| finding.severity > Severity::Ok).count() {
@@ -20,8 +25,8 @@ pub fn evaluate(observation: &Observation, thresholds: &Thresholds) -> Assessmen
             let unchecked = if unchecked > 0 { format!(", {unchecked} not checked") } else { String::new() };
             format!("{} of {} voters up{unchecked}{leader}", measurements.voters_up, measurements.voters)
         }
-        1 => findings[0].message.clone(),
-        problems => format!("{} (and {} more)", findings[0].message, problems - 1),
+        1 => findings[0].headline(),
+        problems => format!("{} (and {} more)", findings[0].headline(), problems - 1),
     };
     Assessment { severity, summary, findings, measurements }
 }
@@ -34,8 +39,31 @@ pub(super) struct Evaluator<'a> {
 }
 
 impl Evaluator<'_> {
-    pub(super) fn add(&mut self, severity: Severity, check: Check, message: String, remedy: &'static str) {
-        self.findings.push(Finding { severity, check, member: None, message, remedy });
+    /// Adds a finding, and returns it for further details.
+    pub(super) fn add(
+        &mut self,
+        severity: Severity,
+        cause: Cause,
+        message: String,
+        remedy: &'static str,
+    ) -> &mut Finding {
+        let index = self.findings.len();
+        self.findings.push(Finding {
+            severity,
+            check: cause.check(),
+            cause,
+            impact: cause.impact(),
+            keyspaces: Vec::new(),
+            member: None,
+            message,
+            remedy,
+        });
+        &mut self.findings[index]
+    }
+
+    /// Whether a finding with this cause is about the selected keyspace or the cluster.
+    pub(super) fn has_found(&self, cause: Cause) -> bool {
+        self.findings.iter().any(|finding| finding.cause == cause && finding.keyspaces.is_empty())
     }
 
     /// Whether one of these checks has found a problem so far.
@@ -47,14 +75,14 @@ impl Evaluator<'_> {
     pub(super) fn flag(
         &mut self,
         severity: Severity,
-        check: Check,
+        cause: Cause,
         member: String,
         problem: String,
         remedy: &'static str,
     ) {
         if severity > Severity::Ok {
             let message = format!("member {member} {problem}");
-            self.findings.push(Finding { severity, check, member: Some(member), message, remedy });
+            self.add(severity, cause, message, remedy).member = Some(member);
         }
     }
 }

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use quorate_proto::quorate_v1::{KeyspaceSettings, KeyspaceStatus};
 use quorate_proto::settings::REPLICAS_DEFAULT;
-use quorate_proto::state::{Alarm, KeyspaceState};
+use quorate_proto::state::KeyspaceState;
 
 use super::evaluate::Evaluator;
-use super::{Check, Severity};
+use super::{Cause, Check, Severity};
 
 /// The most keyspaces that one finding names.
 const NAMES_MAX: usize = 10;
@@ -27,7 +27,8 @@ impl Evaluator<'_> {
                 } else {
                     (Severity::Warning, REMEDY)
                 };
-                return self.add(severity, Check::Keyspace, format!("keyspaces were not checked: {error}"), remedy);
+                self.add(severity, Cause::KeyspacesUnchecked, format!("keyspaces were not checked: {error}"), remedy);
+                return;
             }
         };
         // The other checks cover the default keyspace, except for a stall that only its leader sees.
@@ -38,9 +39,9 @@ impl Evaluator<'_> {
             }
             if keyspace.name == "default" { is_default_explained } else { has_only_alarms(keyspace) }
         };
-        for (state, severity, remedy) in [
-            (KeyspaceState::Unavailable, Severity::Critical, OUTAGE_REMEDY),
-            (KeyspaceState::Degraded, Severity::Warning, REMEDY),
+        for (state, severity, cause, remedy) in [
+            (KeyspaceState::Unavailable, Severity::Critical, Cause::KeyspaceUnavailable, OUTAGE_REMEDY),
+            (KeyspaceState::Degraded, Severity::Warning, Cause::KeyspaceDegraded, REMEDY),
         ] {
             let affected: Vec<_> = keyspaces.iter().filter(|it| it.state() == state && !is_explained(it)).collect();
             let Some(first) = affected.first() else { continue };
@@ -50,10 +51,11 @@ impl Evaluator<'_> {
                 1 => format!("keyspace {name} is {state}: {problems}"),
                 count => format!("{count} keyspaces are {state}, such as {name}: {problems}"),
             };
-            self.add(severity, Check::Keyspace, message, remedy);
+            self.add(severity, cause, message, remedy).keyspaces = names_of(&affected);
         }
         self.keyspace_alarms(keyspaces);
         self.quotas(keyspaces);
+        self.keyspace_limits(keyspaces);
         self.client_cas(keyspaces);
         self.replica_counts(keyspaces);
     }
@@ -67,7 +69,13 @@ impl Evaluator<'_> {
         let affected: Vec<_> = named.filter(|keyspace| keyspace.settings.as_ref().is_some_and(has_few)).collect();
         let remedy =
             "Run `quorate keyspace update NAME --replicas NUMBER`, with a higher number or to confirm this one";
-        self.flag_keyspaces(Severity::Ok, Check::Keyspace, &affected, &format!("fewer than {usual} replicas"), remedy);
+        self.flag_keyspaces(
+            Severity::Ok,
+            Cause::FewReplicas,
+            &affected,
+            &format!("fewer than {usual} replicas"),
+            remedy,
+        );
     }
 
     /// These are notes, because a rolling upgrade waits for a healthy cluster, and must not stop at an earlier choice.
@@ -80,12 +88,12 @@ impl Evaluator<'_> {
             let problem = "authentication off, although the default keyspace has it on";
             let remedy = "Any client can read and write there. With `--keyspace NAME`, run `quorate user add root` and \
                           `quorate auth enable`, or allow it with `quorate keyspace update NAME --open`";
-            self.flag_keyspaces(Severity::Ok, Check::Auth, &open, problem, remedy);
+            self.flag_keyspaces(Severity::Ok, Cause::MixedAuth, &open, problem, remedy);
         } else if default.is_open() {
             let locked: Vec<_> = keyspaces.iter().filter(|keyspace| keyspace.is_locked()).collect();
             let problem = "authentication on, but the default keyspace does not";
             let remedy = "Any client can make itself the administrator of all keyspaces. Run `quorate auth enable`";
-            self.flag_keyspaces(Severity::Ok, Check::Auth, &locked, problem, remedy);
+            self.flag_keyspaces(Severity::Ok, Cause::MixedAuth, &locked, problem, remedy);
         }
     }
 
@@ -105,7 +113,13 @@ impl Evaluator<'_> {
             let limit = if severity == Severity::Critical { levels.critical } else { levels.warning };
             let remedy = "Run `quorate keyspace update NAME --quota SIZE`, or delete keys and run `quorate --keyspace \
                           NAME compaction REVISION`, which discards the history";
-            self.flag_keyspaces(severity, Check::Quota, &affected, &format!("used over {limit}% of the quota"), remedy);
+            self.flag_keyspaces(
+                severity,
+                Cause::QuotaFilling,
+                &affected,
+                &format!("used over {limit}% of the quota"),
+                remedy,
+            );
         }
     }
 
@@ -115,32 +129,10 @@ impl Evaluator<'_> {
             let Some(not_after) = keyspace.client_ca_not_after else { continue };
             by_expiry.entry(self.expiry(not_after)).or_default().push(keyspace);
         }
-        by_expiry.retain(|(severity, _), _| *severity > Severity::Ok);
-        for ((severity, when), affected) in by_expiry {
+        by_expiry.retain(|(severity, ..), _| *severity > Severity::Ok);
+        for ((severity, cause, when), affected) in by_expiry {
             let remedy = "Renew it or leave it out, and run `quorate keyspace update NAME --client-ca-file FILE`";
-            self.flag_keyspaces(severity, Check::Certificate, &affected, &format!("a client CA that {when}"), remedy);
-        }
-    }
-
-    /// A keyspace with an alarm rejects requests, so that is as critical as an alarm in the default keyspace.
-    fn keyspace_alarms(&mut self, keyspaces: &[KeyspaceStatus]) {
-        let mut by_kind: BTreeMap<&str, Vec<&KeyspaceStatus>> = BTreeMap::new();
-        for keyspace in keyspaces.iter().filter(|it| it.name != "default") {
-            for alarm in &keyspace.alarms {
-                self.measurements.alarms += 1;
-                by_kind.entry(&alarm.kind).or_default().push(keyspace);
-            }
-        }
-        for (kind, mut affected) in by_kind {
-            affected.dedup_by(|a, b| a.name == b.name);
-            let remedy = if Alarm::parse(kind) == Alarm::NoSpace {
-                "If one member's disk is full, free or enlarge it, or run `quorate member drain`. Otherwise raise \
-                 the quota with `quorate keyspace update`, or delete keys and run `quorate --keyspace NAME compaction \
-                 REVISION`, which discards the history that a revert needs"
-            } else {
-                "Run `quorate keyspace status NAME`, and check the log of the member that it names"
-            };
-            self.flag_keyspaces(Severity::Critical, Check::Alarm, &affected, &format!("a {kind} alarm"), remedy);
+            self.flag_keyspaces(severity, cause, &affected, &format!("a client CA that {when}"), remedy);
         }
     }
 
@@ -148,13 +140,13 @@ impl Evaluator<'_> {
     pub(super) fn flag_keyspaces(
         &mut self,
         severity: Severity,
-        check: Check,
+        cause: Cause,
         keyspaces: &[&KeyspaceStatus],
         problem: &str,
         remedy: &'static str,
     ) {
         if let Some(subject) = keyspaces_have(keyspaces) {
-            self.add(severity, check, format!("{subject} {problem}"), remedy);
+            self.add(severity, cause, format!("{subject} {problem}"), remedy).keyspaces = names_of(keyspaces);
         }
     }
 }
@@ -169,6 +161,11 @@ pub(super) fn keyspaces_have(keyspaces: &[&KeyspaceStatus]) -> Option<String> {
         2..=NAMES_MAX => format!("keyspaces {names} have"),
         count => format!("keyspaces {names} and {} more have", count - NAMES_MAX),
     })
+}
+
+/// Leaves out the default keyspace.
+pub(super) fn names_of(keyspaces: &[&KeyspaceStatus]) -> Vec<String> {
+    keyspaces.iter().map(|keyspace| &keyspace.name).filter(|name| *name != "default").cloned().collect()
 }
 
 fn has_only_alarms(keyspace: &KeyspaceStatus) -> bool {

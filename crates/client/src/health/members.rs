@@ -1,13 +1,14 @@
-//! Findings about one member: whether it responds and keeps up, and what it reports of its disks and certificates.
+//! Findings about one member: whether it responds and keeps up, and what it reports of its fsyncs and certificates.
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use quorate_proto::quorate_v1::{CertificateExpiry, MemberReportResponse};
-use quorate_proto::state::{NOT_COMMITTING, RECEIVING_SNAPSHOT, SHUTTING_DOWN, UNFIT};
+use quorate_proto::quorate_v1::{CertificateExpiry, PeerUrlMismatch};
+use quorate_proto::state::MemberError;
 
 use super::evaluate::Evaluator;
-use super::recovery::is_split_brain;
-use super::{Check, Finding, Liveness, MemberObservation, Report, Severity};
+use super::{Cause, Liveness, MemberObservation, Report, Severity};
+
+const SNAPSHOT_REMEDY: &str = "Wait until it has caught up. Restarting it or the leader begins the transfer again";
 
 const SECONDS_PER_DAY: i64 = 86_400;
 
@@ -30,7 +31,17 @@ impl Evaluator<'_> {
                 let problem = format!("has rejoined with a new ID, and its old ID {:x} is still listed", member.id);
                 let remedy = "Leave it running. The old ID goes once no keyspace needs it, so run `quorate recover` \
                               if any is unavailable";
-                self.flag(Severity::Warning, Check::Member, member.label(), problem, remedy);
+                self.flag(Severity::Warning, Cause::MemberRejoined, member.label(), problem, remedy);
+            }
+            Liveness::Down(reason) if MemberError::parse(reason) == MemberError::Starting => {
+                let remedy = "Wait, and stop no other member meanwhile. If this lasts, its log says what it waits for";
+                self.flag(
+                    Severity::Warning,
+                    Cause::MemberStarting,
+                    member.label(),
+                    format!("is starting: {reason}"),
+                    remedy,
+                );
             }
             Liveness::Down(reason) => {
                 // A member cannot be replaced without a quorum, and one with an old disk waits for that to return.
@@ -45,34 +56,44 @@ impl Evaluator<'_> {
                     "Start it or repair its network. If its data is lost, run `quorate member replace`; with autopilot \
                      (--join), start it with an empty data directory instead"
                 };
-                self.flag(Severity::Warning, Check::Member, member.label(), format!("is down: {reason}"), remedy);
+                self.flag(Severity::Warning, Cause::MemberDown, member.label(), format!("is down: {reason}"), remedy);
             }
             Liveness::Up => {
-                let is_unfit = member.errors.iter().any(|error| error.starts_with(UNFIT));
-                // Without a quorum every member reports the same error. A split brain has its own finding.
-                if !member.errors.is_empty()
-                    && !member.errors.iter().any(|error| is_split_brain(error))
-                    && (self.observation.quorum_error.is_none() || is_unfit)
-                {
-                    let problem = format!("reports: {}", member.errors.join(", "));
-                    let remedy = if member.errors.iter().any(|error| error == RECEIVING_SNAPSHOT) {
-                        "Wait until it has caught up. Restarting it or the leader begins the transfer again"
-                    } else if member.errors.iter().any(|error| error == SHUTTING_DOWN) {
-                        "Stop no other member until it is back or has been removed"
-                    } else if is_unfit {
-                        "Repair its disk or its network. The other members serve and lead in its place until then"
-                    } else {
-                        "Check its log and its connection to the leader"
-                    };
-                    // Reads may still succeed, so the check of the quorum does not notice this.
-                    let stops_writes = member.errors.iter().any(|error| error.ends_with(NOT_COMMITTING));
-                    let severity =
-                        if stops_writes && member.is_leader { Severity::Critical } else { Severity::Warning };
-                    self.flag(severity, Check::Member, member.label(), problem, remedy);
-                }
+                self.errors(member);
                 self.lag(member);
             }
         }
+    }
+
+    fn errors(&mut self, member: &MemberObservation) {
+        let has = |kind: MemberError<'_>| member.errors.iter().any(|error| MemberError::parse(error) == kind);
+        // Without a quorum every member reports the same error. A split brain has its own finding.
+        let is_explained =
+            has(MemberError::SplitBrain) || self.observation.quorum_error.is_some() && !has(MemberError::Unfit);
+        if member.errors.is_empty() || is_explained {
+            return;
+        }
+        if let Some(moved) = describe_move(member).filter(|_| member.is_cut_off) {
+            let remedy = "Members dial only the stored URLs. Run `quorate member update ID --peer-urls URLS`";
+            return self.flag(Severity::Warning, Cause::MemberMoved, member.label(), moved, remedy);
+        }
+        let (cause, remedy) = if has(MemberError::ReceivingSnapshot) {
+            (Cause::MemberCatchingUp, SNAPSHOT_REMEDY)
+        } else if has(MemberError::ShuttingDown) {
+            (Cause::MemberStopping, "Stop no other member until it is back or has been removed")
+        } else if has(MemberError::Unfit) {
+            (
+                Cause::MemberUnfit,
+                "Repair its disk or its network. The other members serve and lead in its place until then",
+            )
+        } else {
+            (Cause::MemberError, "Check its log and its connection to the leader")
+        };
+        // Reads may still succeed, so the check of the quorum does not notice this.
+        let stops_writes = member.is_leader && has(MemberError::NotCommitting);
+        let (severity, cause) =
+            if stops_writes { (Severity::Critical, Cause::LeaderStuck) } else { (Severity::Warning, cause) };
+        self.flag(severity, cause, member.label(), format!("reports: {}", member.errors.join(", ")), remedy);
     }
 
     /// Whether a member that is up has this one's name and address. The usual advice would wipe that successor.
@@ -88,7 +109,7 @@ impl Evaluator<'_> {
             let problem = "has another history than the leader".to_owned();
             let remedy = "Repair its connection to the leader, and keep its data directory. After a recovery, it first \
                           has to copy the data";
-            return self.flag(Severity::Warning, Check::Lag, member.label(), problem, remedy);
+            return self.flag(Severity::Warning, Cause::OtherHistory, member.label(), problem, remedy);
         }
         let comparable = members.iter().filter(|other| !have_different_histories(member, other));
         let committed = comparable.map(|other| other.committed_index).max().unwrap_or(0);
@@ -97,47 +118,39 @@ impl Evaluator<'_> {
             let problem = "does not have the recovered data yet".to_owned();
             let remedy =
                 "Wait until it has copied the data. If this lasts, check its log and its connection to the leader";
-            return self.flag(Severity::Warning, Check::Lag, member.label(), problem, remedy);
+            return self.flag(Severity::Warning, Cause::OtherHistory, member.label(), problem, remedy);
         }
         self.measurements.lag_entries = self.measurements.lag_entries.max(Some(lag));
         let severity = self.thresholds.lag_entries.severity(|limit| lag > *limit);
         let remedy = "If the lag does not shrink, check its disk, its CPU and its connection to the leader";
-        self.flag(severity, Check::Lag, member.label(), format!("is {lag} entries behind"), remedy);
+        self.flag(severity, Cause::Lag, member.label(), format!("is {lag} entries behind"), remedy);
     }
 
     fn report(&mut self, member: &MemberObservation) {
         match &member.report {
             Report::NotRequested => {}
-            Report::Unsupported => self.findings.push(Finding {
-                severity: Severity::Ok,
-                check: Check::Report,
-                member: Some(member.label()),
-                message: format!("member {} does not report its disk, fsync latency or certificates", member.label()),
-                remedy: "It runs etcd or an older Quorate. Upgrade it, or monitor its /metrics",
-            }),
+            Report::Unsupported => {
+                let message =
+                    format!("member {} does not report its disk, fsync latency or certificates", member.label());
+                let remedy = "It runs etcd or an older Quorate. Upgrade it, or monitor its /metrics";
+                self.add(Severity::Ok, Cause::NoReport, message, remedy).member = Some(member.label());
+            }
             Report::Failed(error) => {
                 let problem = format!("did not report its disk, fsync latency or certificates: {error}");
                 let remedy = "Check its log, and whether its disk is hung";
-                self.flag(Severity::Warning, Check::Report, member.label(), problem, remedy);
+                self.flag(Severity::Warning, Cause::NoReport, member.label(), problem, remedy);
             }
             Report::Received(report) => {
-                self.space(member, report);
                 self.fsync(member, Duration::from_micros(report.fsync_latency_micros));
-                if report.is_overloaded {
-                    let problem = "was overloaded and rejected writes within the last minute".to_owned();
-                    let remedy = "Find the source of the load with `quorate top`, or give the members more CPU";
-                    self.flag(Severity::Warning, Check::Overload, member.label(), problem, remedy);
-                }
-                if report.is_short_of_memory {
-                    let problem = "is short of memory, and delays or rejects large requests".to_owned();
-                    let remedy = "Compact, delete keys that are no longer needed, or give the member more memory";
-                    self.flag(Severity::Warning, Check::Memory, member.label(), problem, remedy);
+                if report.is_receiving_default_keyspace {
+                    let problem = "is catching up from a snapshot of the default keyspace".to_owned();
+                    self.flag(Severity::Warning, Cause::MemberCatchingUp, member.label(), problem, SNAPSHOT_REMEDY);
                 }
                 for problem in &report.tls_problems {
                     let remedy = "Correct the files now. Open connections still work, but a restart or a network fault ends them";
                     self.flag(
                         Severity::Warning,
-                        Check::Tls,
+                        Cause::TlsFiles,
                         member.label(),
                         format!("has a TLS problem: {problem}"),
                         remedy,
@@ -146,7 +159,7 @@ impl Evaluator<'_> {
                 if report.accepts_clients_as_peers {
                     let problem = "accepts a client's certificate as a peer's if a server could use it too".to_owned();
                     let remedy = "Restart it with --peer-cert-allowed-cn, or give the peers a CA of their own";
-                    self.flag(Severity::Warning, Check::Tls, member.label(), problem, remedy);
+                    self.flag(Severity::Warning, Cause::ClientsAsPeers, member.label(), problem, remedy);
                 }
                 for certificate in &report.certificates {
                     self.certificate(member, certificate);
@@ -155,43 +168,16 @@ impl Evaluator<'_> {
         }
     }
 
-    fn space(&mut self, member: &MemberObservation, report: &MemberReportResponse) {
-        let levels = self.thresholds.disk_percent;
-        for disk in &report.disks {
-            let Some(used) = percent(disk.used_bytes, disk.used_bytes.saturating_add(disk.free_bytes)) else {
-                continue;
-            };
-            self.measurements.disk_percent = Some(used.max(self.measurements.disk_percent.unwrap_or(0.0)));
-            let problem = format!("has used {used}% of its {} disk", disk.directory);
-            let remedy =
-                "Enlarge the disk, remove other files from it, or run `quorate compaction` and `quorate defrag`";
-            self.flag(levels.severity(|limit| used > *limit), Check::Disk, member.label(), problem, remedy);
-        }
-        if let Some(used) = percent(report.quota_used_bytes, report.quota_bytes) {
-            let severity = self.measure_quota(used);
-            let problem = format!("has used {used}% of its quota");
-            let remedy = "Raise the keyspace's --quota or --quota-backend-bytes, or enlarge the disk if neither is set. \
-                          Or delete keys and run `quorate compaction` in it, which discards the history";
-            self.flag(severity, Check::Quota, member.label(), problem, remedy);
-        }
-    }
-
-    /// Records the usage of a quota, and returns its severity.
-    pub(super) fn measure_quota(&mut self, percent: f64) -> Severity {
-        self.measurements.quota_percent = Some(percent.max(self.measurements.quota_percent.unwrap_or(0.0)));
-        self.thresholds.disk_percent.severity(|limit| percent > *limit)
-    }
-
     fn fsync(&mut self, member: &MemberObservation, latency: Duration) {
         self.measurements.fsync = self.measurements.fsync.max(Some(latency));
         let severity = self.thresholds.fsync.severity(|limit| latency > *limit);
         let problem = format!("has an fsync latency of {latency:.1?}");
         let remedy = "Stop other I/O on its disk, or move --wal-dir to a faster disk";
-        self.flag(severity, Check::Fsync, member.label(), problem, remedy);
+        self.flag(severity, Cause::SlowFsync, member.label(), problem, remedy);
     }
 
-    /// Measures the time that a certificate has left, and returns its severity and a phrase for it.
-    pub(super) fn expiry(&mut self, not_after: i64) -> (Severity, String) {
+    /// Measures the time that a certificate has left, and returns its severity, its cause and a phrase for it.
+    pub(super) fn expiry(&mut self, not_after: i64) -> (Severity, Cause, String) {
         let now = self.observation.time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         let days = not_after.saturating_sub_unsigned(now).div_euclid(SECONDS_PER_DAY);
         self.measurements.certificate_days = Some(days.min(self.measurements.certificate_days.unwrap_or(i64::MAX)));
@@ -203,11 +189,11 @@ impl Evaluator<'_> {
             1 => "expires in 1 day".to_owned(),
             _ => format!("expires in {days} days"),
         };
-        (severity, when)
+        (severity, if days < 0 { Cause::CertificateExpired } else { Cause::CertificateExpiring }, when)
     }
 
     fn certificate(&mut self, member: &MemberObservation, certificate: &CertificateExpiry) {
-        let (severity, when) = self.expiry(certificate.not_after);
+        let (severity, cause, when) = self.expiry(certificate.not_after);
         let (kind, remedy) = if certificate.is_ca {
             (
                 "CA certificate",
@@ -217,7 +203,7 @@ impl Evaluator<'_> {
             ("certificate", "Run `quorate cert renew` or reissue it, and replace the file. No restart is needed")
         };
         let problem = format!("has a {} {kind} that {when}", certificate.side.replace('_', " "));
-        self.flag(severity, Check::Certificate, member.label(), problem, remedy);
+        self.flag(severity, cause, member.label(), problem, remedy);
     }
 }
 
@@ -227,7 +213,8 @@ fn have_different_histories(a: &MemberObservation, b: &MemberObservation) -> boo
     a.history_id != 0 && b.history_id != 0 && a.history_id != b.history_id
 }
 
-/// Rounded to a tenth, so that the value shown is the value compared.
-fn percent(used: u64, total: u64) -> Option<f64> {
-    (total > 0).then(|| (used as f64 / total as f64 * 1000.0).round() / 10.0)
+/// What follows the name of a member whose flags give other peer URLs than the stored ones.
+pub(super) fn describe_move(member: &MemberObservation) -> Option<String> {
+    let PeerUrlMismatch { stored, advertised, .. } = member.received()?.peer_url_mismatch.as_ref()?;
+    Some(format!("is stored as {} but runs at {}", stored.join(","), advertised.join(",")))
 }

@@ -13,11 +13,14 @@
 //! # }
 //! ```
 
+mod alarms;
 mod assessment;
 mod backup;
+mod cause;
 mod checks;
 mod evaluate;
 mod keyspaces;
+mod limits;
 mod members;
 mod observation;
 mod observe;
@@ -26,6 +29,7 @@ mod recovery;
 mod tests;
 
 pub use assessment::{Assessment, Finding, Levels, Measurements, Severity, Thresholds};
+pub use cause::Cause;
 pub use checks::Check;
 pub use evaluate::evaluate;
 pub use observation::{Liveness, MemberObservation, Observation, Report};

@@ -2,7 +2,7 @@
 
 use std::time::SystemTime;
 
-use quorate_proto::quorate_v1::{KeyspaceStatus, MemberReportResponse};
+use quorate_proto::quorate_v1::{KeyspaceStatus, LimitUsage, MemberReportResponse};
 
 use crate::Error;
 
@@ -16,7 +16,7 @@ pub struct Observation {
     pub quorum_error: Option<String>,
     /// All members, sorted by name. Empty if no endpoint responded.
     pub members: Vec<MemberObservation>,
-    /// Endpoints that did not respond, each with the reason. Omits those of members that are [`Liveness::Down`].
+    /// Endpoints that did not respond or do not serve, each with the reason. Omits those of members that are [`Liveness::Down`].
     pub failed_endpoints: Vec<(String, String)>,
     /// Endpoints that answered for another cluster than most did. The rest of the observation ignores them.
     pub foreign_endpoints: Vec<String>,
@@ -74,6 +74,15 @@ impl MemberObservation {
     /// The name, or the id in hexadecimal if the member has never started.
     pub fn label(&self) -> String {
         if self.name.is_empty() { format!("{:x}", self.id) } else { self.name.clone() }
+    }
+
+    /// Its use of each limit. Empty without a report, and from version 0.4.0.
+    pub fn limits(&self) -> &[LimitUsage] {
+        self.received().map_or(&[], |report| &report.limits)
+    }
+
+    pub(super) fn received(&self) -> Option<&MemberReportResponse> {
+        if let Report::Received(report) = &self.report { Some(report) } else { None }
     }
 }
 

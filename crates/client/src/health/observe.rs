@@ -1,5 +1,7 @@
-//! Collects an [`Observation`]. All endpoints are probed concurrently, so a dead one costs one timeout.
+//! Collects an [`Observation`]. All endpoints are probed concurrently, so a silent one costs one timeout.
 
+use std::error::Error as StdError;
+use std::io;
 use std::time::SystemTime;
 
 use futures::future::join_all;
@@ -8,6 +10,7 @@ use quorate_proto::quorate_v1::{
     ClusterHealthRequest, ClusterOverviewRequest, KeyspaceStatus, MemberHealth, MemberReportRequest,
 };
 use quorate_proto::state::{MemberError, REPLACES_LOST_CLUSTER, without_alarms};
+use tokio::sync::watch;
 use tonic::Code;
 
 use super::{Liveness, MemberObservation, Observation, Report};
@@ -113,7 +116,9 @@ impl Client {
         // the cluster works.
         let mut fallbacks = self.endpoints();
         fallbacks.retain(|endpoint| !urls.iter().any(|url| self.is_same_endpoint(url, endpoint)));
-        let mut results = join_all(urls.iter().chain(&fallbacks).map(|url| self.probe_endpoint(url))).await;
+        let has_response = watch::Sender::new(false);
+        let probes = urls.iter().chain(&fallbacks).map(|url| self.probe_unless_dead(url, &has_response));
+        let mut results = join_all(probes).await;
         let fallback_results = results.split_off(urls.len());
         let mut probes = Vec::new();
         let mut failures = Vec::new();
@@ -169,8 +174,32 @@ impl Client {
         })
     }
 
-    async fn probe_endpoint(&self, url: &str) -> Result<Probe, Error> {
+    /// Stops retrying an endpoint that refuses connections once another has responded. Until then, the whole cluster may
+    /// be starting.
+    async fn probe_unless_dead(&self, url: &str, has_response: &watch::Sender<bool>) -> Result<Probe, Error> {
         let client = self.at(url)?;
+        let refusal = async {
+            // The sender outlives this call.
+            let _ = has_response.subscribe().wait_for(|has_response| *has_response).await;
+            for endpoint in client.transport.endpoints.iter() {
+                if let Err(status) = endpoint.open().ready().await
+                    && is_refused(&status)
+                {
+                    return Error::unavailable_at(&endpoint.url, &status);
+                }
+            }
+            std::future::pending().await
+        };
+        tokio::select! {
+            biased;
+            probe = Self::probe_endpoint(&client, url) => probe.inspect(|_| {
+                has_response.send_replace(true);
+            }),
+            error = refusal => Err(error),
+        }
+    }
+
+    async fn probe_endpoint(client: &Self, url: &str) -> Result<Probe, Error> {
         let maintenance = client.maintenance();
         let cluster = client.cluster();
         let quorate = client.quorate();
@@ -231,6 +260,12 @@ impl Client {
         let parse = |url| crate::endpoints::parse(url, &self.transport.tls).ok();
         a == b || parse(a).is_some_and(|a| Some(a) == parse(b))
     }
+}
+
+fn is_refused(error: &(dyn StdError + 'static)) -> bool {
+    let mut causes = std::iter::successors(Some(error), |&error| error.source());
+    causes
+        .any(|cause| cause.downcast_ref::<io::Error>().is_some_and(|it| it.kind() == io::ErrorKind::ConnectionRefused))
 }
 
 /// Each list makes a member query all others, so only the endpoints that `best` cannot speak for are asked too.

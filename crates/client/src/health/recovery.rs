@@ -3,14 +3,14 @@
 use quorate_proto::state::MemberError;
 
 use super::evaluate::Evaluator;
-use super::keyspaces::keyspaces_have;
-use super::{Check, Severity};
+use super::keyspaces::{keyspaces_have, names_of};
+use super::{Cause, Check, Severity};
 
 const REMEDY: &str = "`quorate recover --dry-run` compares the sides. The one that you do not keep goes to the trash";
 const SYMPTOM_REMEDY: &str = "End the split brain first. Until then, keep every member and its data directory";
 
 /// Whether this error of a member describes a split brain.
-pub(super) fn is_split_brain(error: &str) -> bool {
+fn is_split_brain(error: &str) -> bool {
     MemberError::parse(error) == MemberError::SplitBrain
 }
 
@@ -25,7 +25,7 @@ impl Evaluator<'_> {
         let message = format!("the trash has {entries}, which may hold the only copy of acknowledged writes");
         let remedy = "Run `quorate trash list`, `quorate trash restore` to read an entry, and `quorate trash purge` \
                       once it is not needed";
-        self.add(Severity::Warning, Check::Trash, message, remedy);
+        self.add(Severity::Warning, Cause::Trash, message, remedy);
     }
 
     /// Must run last, because it corrects the other findings.
@@ -38,8 +38,8 @@ impl Evaluator<'_> {
         if split.is_empty() && reported.is_none() {
             return;
         }
-        // Log indexes of different timelines cannot be compared.
-        self.findings.retain(|finding| finding.check != Check::Lag);
+        // Log indexes of different timelines cannot be compared, and a side that has stopped serves no data.
+        self.findings.retain(|finding| finding.check != Check::Lag && finding.cause != Cause::UnreadyEndpoint);
         self.measurements.lag_entries = None;
         // The usual remedies would replace or wipe a member that may have the only copy of one side.
         for finding in &mut self.findings {
@@ -49,7 +49,7 @@ impl Evaluator<'_> {
             }
         }
         if let Some(description) = reported {
-            self.add(Severity::Critical, Check::SplitBrain, format!("the keyspace has a {description}"), REMEDY);
+            self.add(Severity::Critical, Cause::SplitBrain, format!("the keyspace has a {description}"), REMEDY);
         }
         // One event usually splits all keyspaces alike, so only the first is described.
         let Some((first, others)) = split.split_first() else { return };
@@ -57,6 +57,6 @@ impl Evaluator<'_> {
         if let Some(subject) = keyspaces_have(others) {
             message += &format!(". The {subject} a split brain too");
         }
-        self.add(Severity::Critical, Check::SplitBrain, message, REMEDY);
+        self.add(Severity::Critical, Cause::SplitBrain, message, REMEDY).keyspaces = names_of(&split);
     }
 }

@@ -58,7 +58,7 @@ impl Limit {
 
     /// The limit named in the cancel reason of a rejected watcher.
     pub fn of_watcher(reason: &str) -> Option<Self> {
-        [Self::Watchers, Self::WatchersPerStream]
+        [Self::Watchers, Self::WatchersPerStream, Self::Memory]
             .into_iter()
             .find(|limit| reason.ends_with(&format!("(--{})", limit.flag())))
     }

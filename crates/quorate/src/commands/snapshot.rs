@@ -525,6 +525,11 @@ pub(super) fn print_restored(
     } else {
         print_line(format_args!("Revision {}, compacted {}", restored.revision, restored.compacted))?;
     }
+    if revision_bump > 0 {
+        quorate_cli::hints::note_revision_jump(
+            (revision_bump != offline::BUMP_AT_START).then(|| restored.revision.get()),
+        );
+    }
     print_line(if purpose == RestorePurpose::Copy {
         "It is a copy, which runs independently of the original cluster"
     } else {

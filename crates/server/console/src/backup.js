@@ -4,41 +4,31 @@ import { badge } from "./dom.js";
 import { duration } from "./format.js";
 import { cluster } from "./monitor.js";
 
-/** How a finding about named keyspaces starts. It lists only the first few. */
-const KEYSPACES = /^keyspaces? (?<names>[^ ,]+(?:, [^ ,]+)*)(?<more> and \d+ more)? ha(?:s|ve) /;
-
-/** The findings that are known to concern only the selected keyspace. Any other may concern every backup. */
-const ABOUT_SELECTED = [
-  /^member .+ has not archived the writes of the last \d+s$/,
-  /^member .+ recorded a gap in the backup within the last hour$/,
-  /^member .+ cannot write the backup: /,
-  /^members encrypt the backup with different keys: /,
-];
+/** The causes that concern only the selected keyspace, unless they name others. Any other may concern every backup. */
+const ABOUT_SELECTED = ["backup_lag", "backup_gap", "backup_failing", "backup_keys"];
 
 /** @type {(seconds: string | undefined) => string} A time in seconds since 1970. */
 export const ago = (seconds) => (seconds ? `${duration(Date.now() / 1000 - Number(seconds))} ago` : "–");
 
 /** @type {(finding: Finding, reports: BackupReport[]) => string} */
-function label({ message }, reports) {
+function label({ cause }, reports) {
   const lagMs = Math.max(...reports.map(({ lag_millis }) => Number(lag_millis ?? 0)));
-  if (message.includes("the writes of the last")) return `${duration(lagMs / 1000)} behind`;
-  if (message.includes("a gap ")) return "Recent gap";
-  if (message.includes("different keys")) return "Different keys";
+  if (cause === "backup_lag") return `${duration(lagMs / 1000)} behind`;
+  if (cause === "backup_gap") return "Recent gap";
+  if (cause === "backup_keys") return "Different keys";
   return "Needs attention";
 }
 
 /**
- * Whether a finding concerns a named keyspace, or else the selected one. Its wording can only rule that out, so a finding
- * that the console does not recognize never leaves a backup up to date.
+ * Whether a finding concerns a named keyspace, or else the selected one. A cause that the console does not know never
+ * leaves a backup up to date.
  * @type {(finding: Finding, name?: string) => "yes" | "no" | "perhaps"}
  */
-function concerns({ message, severity }, name) {
+function concerns({ cause = "", keyspaces = [], severity }, name) {
   // This severity marks something that was not checked.
   if (severity === "OK") return "perhaps";
-  if (ABOUT_SELECTED.some((pattern) => pattern.test(message))) return name ? "no" : "yes";
-  const subject = KEYSPACES.exec(message)?.groups;
-  if (!subject || (name && subject.names?.split(", ").includes(name))) return "yes";
-  return name && subject.more ? "perhaps" : "no";
+  if (keyspaces.length > 0) return name && keyspaces.includes(name) ? "yes" : "no";
+  return name && ABOUT_SELECTED.includes(cause) ? "no" : "yes";
 }
 
 /**

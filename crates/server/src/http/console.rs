@@ -56,6 +56,7 @@ const FILES: &[(&str, &str)] = files![
     "views/keys.js",
     "views/keyspaces.js",
     "views/leases.js",
+    "views/limits.js",
     "views/load.js",
     "views/login.js",
     "views/past.js",

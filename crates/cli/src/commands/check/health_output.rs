@@ -10,7 +10,7 @@ pub fn nagios(assessment: &Assessment, thresholds: &Thresholds) -> String {
     let Assessment { severity, summary, findings, .. } = assessment;
     let mut text = format!("QUORATE {severity} - {} | {}", escape(summary), performance_data(assessment, thresholds));
     for finding in findings {
-        text += &format!("\n{}: {}. {}.", finding.severity, escape(&finding.message), finding.remedy);
+        text += &format!("\n{}: {}. {}.", finding.severity, escape(&finding.headline()), finding.remedy);
     }
     text
 }
@@ -65,6 +65,9 @@ struct Document<'a> {
 struct FindingEntry<'a> {
     severity: String,
     check: String,
+    cause: String,
+    impact: &'a str,
+    keyspaces: &'a [String],
     member: Option<&'a str>,
     message: &'a str,
     remedy: &'a str,
@@ -109,6 +112,9 @@ fn document<'a>(assessment: &'a Assessment, observation: &'a Observation) -> Doc
     let findings = assessment.findings.iter().map(|finding| FindingEntry {
         severity: finding.severity.to_string(),
         check: finding.check.to_string(),
+        cause: finding.cause.to_string(),
+        impact: finding.impact,
+        keyspaces: &finding.keyspaces,
         member: finding.member.as_deref(),
         message: &finding.message,
         remedy: finding.remedy,
@@ -180,7 +186,7 @@ mod tests {
         observation.members = vec![member];
         let assessment = evaluate(&observation, &Thresholds::default());
         let text = nagios(&assessment, &Thresholds::default());
-        assert!(text.starts_with("QUORATE WARNING - member a?x=1??OK is down: b?? | voters_up=0;"), "{text}");
+        assert!(text.starts_with("QUORATE WARNING - member a?x=1??OK is down: b??; its clients"), "{text}");
         assert_eq!((text.matches('|').count(), text.lines().count()), (1, 2), "{text}");
         let document: serde_json::Value = serde_json::from_str(&json(&assessment, &observation)).unwrap();
         assert_eq!(document["findings"][0]["member"], "a|x=1\r\nOK");

@@ -25,7 +25,8 @@ use crate::{go_compat, hints};
 /// Arguments of `status`.
 #[derive(Debug, Clone, Args)]
 pub struct StatusArgs {
-    /// First wait up to this long until every keyspace has a quorum and every member responds, and fail otherwise
+    /// First wait up to this long until every keyspace has a quorum, every member responds and autopilot has
+    /// promoted its voters, and fail otherwise
     #[arg(long, value_name = "DURATION", value_parser = go_compat::parse_duration)]
     wait: Option<Duration>,
 }
@@ -72,7 +73,7 @@ impl StatusArgs {
         if let Some(error) = &status.observation.quorum_error
             && status.observation.members.is_empty()
         {
-            hints::print(error, context);
+            hints::print_in_status(error, context);
         }
         if let Some(wait) = self.wait.filter(|_| !status.is_complete()) {
             return Err(CliError::failed(format!("the cluster was not complete within {}", go_compat::duration(wait))));
@@ -121,7 +122,7 @@ impl Status {
         Ok(Self { is_auth_enabled, ..Self::new(observation) })
     }
 
-    /// Whether every keyspace has a quorum and every member responds.
+    /// Whether every keyspace has a quorum, every member responds, and no promotion is pending.
     fn is_complete(&self) -> bool {
         let Observation { quorum_error, members, failed_endpoints, foreign_endpoints, .. } = &self.observation;
         // A member that has just joined publishes its client URLs a moment later.
@@ -129,6 +130,7 @@ impl Status {
         let are_up = members.iter().all(|member| member.liveness == Liveness::Up && !member.is_cut_off);
         // After a restart, named keyspaces elect their leaders later than the default one.
         let have_leaders = self.observation.keyspaces.iter().flatten().all(|keyspace| !keyspace.is_unavailable());
+        let have_votes = self.observation.keyspaces.iter().flatten().all(|keyspace| keyspace.pending_promotions == 0);
         let endpoints_work = failed_endpoints.is_empty() && foreign_endpoints.is_empty();
         // Only then is it known whether this cluster has started empty in place of an earlier one.
         let awaits_archive = self.keyspace.is_none()
@@ -137,7 +139,13 @@ impl Status {
                 member.is_leader
                     && report.backup.as_ref().is_some_and(|backup| backup.last_success == 0 && backup.error.is_empty())
             });
-        quorum_error.is_none() && !awaits_archive && have_leaders && endpoints_work && have_joined && are_up
+        quorum_error.is_none()
+            && !awaits_archive
+            && have_leaders
+            && have_votes
+            && endpoints_work
+            && have_joined
+            && are_up
     }
 
     fn backup(&self) -> Backup<'_> {
@@ -158,6 +166,16 @@ impl Status {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn waiting_continues_while_autopilot_promotes_learners() {
+        let mut keyspace = KeyspaceStatus::default();
+        keyspace.pending_promotions = 2;
+        let mut observation = Observation::unavailable("");
+        observation.quorum_error = None;
+        observation.keyspaces = Ok(vec![keyspace]);
+        assert!(!Status::new(observation).is_complete());
+    }
 
     #[test]
     fn waiting_continues_while_a_keyspace_has_no_leader() {

@@ -3,8 +3,8 @@
 use std::time::UNIX_EPOCH;
 
 use quorate_client::KeyspaceStatus;
-use quorate_client::health::{Liveness, MemberObservation, Report, Severity};
-use quorate_proto::state::KeyspaceState;
+use quorate_client::health::{Assessment, Check, Liveness, MemberObservation, Report, Severity};
+use quorate_proto::state::{KeyspaceState, MemberError};
 
 use super::{Backup, Status};
 use crate::commands::keyspace::if_reported;
@@ -38,11 +38,29 @@ fn summary(status: &Status) -> Vec<String> {
     let values = &assessment.measurements;
     let quorum = if observation.quorum_error.is_some() { ", no quorum" } else { "" };
     let voters = format!("{} of {} voters up", values.voters_up, values.voters);
-    lines.extend(field("Status:", &format!("{}, {voters}{quorum}", assessment.severity)));
+    lines.extend(field("Status:", &format!("{}, {voters}{quorum}{}", assessment.severity, impact(assessment))));
     lines.extend(super::versions::if_mixed(&observation.members).iter().flat_map(|text| field("Versions:", text)));
     lines.extend(field("Security:", &security(status)));
     lines.extend(field("Backup:", &backup(status)));
     lines
+}
+
+/// What applications suffer, for the first line.
+fn impact(assessment: &Assessment) -> String {
+    let mut problems = assessment.findings.iter().filter(|finding| finding.severity > Severity::Ok);
+    let Some(finding) = problems.find(|finding| !finding.impact.is_empty()) else {
+        return if assessment.severity == Severity::Ok {
+            String::new()
+        } else {
+            "; applications are served".to_owned()
+        };
+    };
+    match (finding.keyspaces.as_slice(), &finding.member) {
+        ([], Some(member)) if finding.check != Check::Alarm => format!("; member {member}: {}", finding.impact),
+        ([], _) => format!("; {}", finding.impact),
+        ([keyspace], _) => format!("; keyspace {keyspace}: {}", finding.impact),
+        (keyspaces, _) => format!("; {} keyspaces: {}", keyspaces.len(), finding.impact),
+    }
 }
 
 fn security(status: &Status) -> String {
@@ -113,9 +131,10 @@ fn members(status: &Status) -> Vec<String> {
 }
 
 fn member_row(member: &MemberObservation, lag: Option<u64>) -> [String; 7] {
-    let state = match member.liveness {
+    let state = match &member.liveness {
         Liveness::Up if member.is_cut_off => "cut off",
         Liveness::Up => "up",
+        Liveness::Down(reason) if MemberError::parse(reason) == MemberError::Starting => "starting",
         Liveness::Down(_) => "down",
         _ => "unknown",
     };
@@ -185,7 +204,7 @@ fn problems(status: &Status) -> Vec<String> {
     for finding in &status.assessment.findings {
         let label =
             if finding.severity == Severity::Ok { "Note:".to_owned() } else { format!("{}:", finding.severity) };
-        lines.extend(field(&label, &format!("{}. {}.", finding.message, finding.remedy)));
+        lines.extend(field(&label, &format!("{}. {}.", finding.headline(), finding.remedy)));
     }
     lines
 }

@@ -355,8 +355,9 @@ impl WatchStream {
             // The stream has been admitted, perhaps from the reserve, and is useless without a watcher.
             memory.resize(watcher_bytes(&create.range));
         } else {
+            let no_memory = "etcdserver: too many requests: no memory for another watcher (--memory-mib)";
             let is_sparing = self.watchers.len() > FEW_WATCHERS;
-            memory.try_add_sparing(watcher_bytes(&create.range), is_sparing).map_err(|_| too_many)?;
+            memory.try_add_sparing(watcher_bytes(&create.range), is_sparing).map_err(|_| no_memory)?;
         }
         let admission = self.hub.admit(&self.inbox, watch_id, &create).map_err(|HubFull| too_many)?;
         let state = match admission.live {

@@ -101,6 +101,9 @@ impl RestoreArgs {
                 if response.has_backup_auth && password.is_some() {
                     eprintln!("warning: --root-password-file was not used, because the backup has its own root");
                 }
+                if let Some(keyspace) = response.keyspace.as_ref().filter(|_| bump > 0) {
+                    quorate_cli::hints::note_revision_jump(Some(keyspace.revision));
+                }
                 output.restored(&response)
             }
             Err(error @ Error::UnknownOutcome { .. }) => {

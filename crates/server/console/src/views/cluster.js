@@ -6,6 +6,7 @@ import { badge, card, facts, h, heading, loading, notice, patch, table } from ".
 import { clock, count, hexId, size } from "../format.js";
 import { cluster, leaderOf, nameOf } from "../monitor.js";
 import { proxySession } from "../session.js";
+import { limitsCard } from "./limits.js";
 
 const TONES = /** @type {const} */ ({ OK: "info", WARNING: "warning", CRITICAL: "bad" });
 
@@ -51,6 +52,7 @@ function sections() {
       Backup: backup(overview),
     }),
     members(overview),
+    limitsCard(overview),
     h(
       "div",
       { class: "columns" },
@@ -115,11 +117,12 @@ function backup(overview) {
 }
 
 /** @type {(finding: Finding) => HTMLElement} */
-export function findingItem({ severity, message, remedy }) {
+export function findingItem({ severity, message, impact, remedy }) {
   const label = severity === "OK" ? "Note" : severity === "WARNING" ? "Warning" : "Critical";
+  const headline = impact ? `${message}; ${impact}` : message;
   // A remedy has its commands between backticks.
   const advice = remedy.split("`").map((text, index) => (index % 2 === 1 ? h("code", {}, text) : text));
-  return h("li", {}, badge(TONES[severity], label), h("span", {}, message, h("small", {}, ...advice)));
+  return h("li", {}, badge(TONES[severity], label), h("span", {}, headline, h("small", {}, ...advice)));
 }
 
 /** @type {(overview: Overview) => HTMLElement} */

@@ -6,6 +6,9 @@ use quorate_proto::quorate_v1::{
 
 use super::*;
 
+mod causes;
+mod limits;
+
 const NOW: i64 = 1_800_000_000;
 const DAY: i64 = 86_400;
 
@@ -83,10 +86,10 @@ fn each_problem_has_a_severity_and_a_summary() {
         (|_| {}, "OK 3 of 3 voters up, leader a"),
         (|o| o.members[2].is_learner = true, "OK 2 of 2 voters up, leader a"),
         (|o| stop(o, 2, Liveness::Unknown), "OK 2 of 3 voters up, 1 not checked, leader a"),
-        (|o| stop(o, 2, down()), "WARNING member c is down: timeout"),
+        (|o| stop(o, 2, down()), "WARNING member c is down: timeout; its clients must use another member"),
         (
             |o| o.members.push(MemberObservation { id: 255, liveness: down(), ..MemberObservation::default() }),
-            "WARNING member ff is down: timeout",
+            "WARNING member ff is down: timeout; its clients must use another member",
         ),
         (
             |o| o.members.push(MemberObservation { id: 255, liveness: down(), ..o.members[2].clone() }),
@@ -97,7 +100,7 @@ fn each_problem_has_a_severity_and_a_summary() {
                 o.members.iter_mut().for_each(|member| member.name.clear());
                 stop(o, 2, down());
             },
-            "WARNING member 3 is down: timeout",
+            "WARNING member 3 is down: timeout; its clients must use another member",
         ),
         (
             |o| o.members[0].committed_index = 1 << 40,
@@ -131,27 +134,39 @@ fn each_problem_has_a_severity_and_a_summary() {
             |o| report(o).backup = Some(BackupReport::default()),
             "WARNING member a is the leader but has no --backup-url, so nothing is archived",
         ),
-        (|o| o.members[1].errors.push("no leader".into()), "WARNING member b reports: no leader"),
+        (
+            |o| o.members[1].errors.push("no leader".into()),
+            "WARNING member b reports: no leader; its clients' calls may fail",
+        ),
         (
             |o| o.failed_endpoints.push(("http://x:1".into(), "refused".into())),
             "WARNING endpoint http://x:1 does not respond: refused",
         ),
-        (|o| *o = Observation::unavailable("refused"), "CRITICAL no endpoint is available: refused"),
-        (|o| o.quorum_error = Some("timeout".into()), "CRITICAL no quorum although 3 of 3 voters are up: timeout"),
+        (
+            |o| *o = Observation::unavailable("refused"),
+            "CRITICAL no endpoint is available: refused; applications cannot use these endpoints",
+        ),
+        (
+            |o| o.quorum_error = Some("timeout".into()),
+            "CRITICAL no quorum although 3 of 3 voters are up: timeout; reads and writes fail",
+        ),
         (
             |o| {
                 (1..3).for_each(|index| stop(o, index, down()));
                 o.members[0].errors.push("no leader".into());
                 o.quorum_error = Some("no leader".into());
             },
-            "CRITICAL no quorum: 1 of 3 voters up, 2 needed (and 2 more)",
+            "CRITICAL no quorum: 1 of 3 voters up, 2 needed; reads and writes fail (and 2 more)",
         ),
-        (|o| o.alarms.push((2, "NOSPACE".into())), "CRITICAL member b has a NOSPACE alarm"),
-        (|o| o.alarms.push((255, "CORRUPT".into())), "CRITICAL member ff has a CORRUPT alarm"),
-        (|o| o.members[1].applied_index = 18_999, "WARNING member b is 1001 entries behind"),
+        (|o| o.alarms.push((2, "NOSPACE".into())), "CRITICAL member b has a NOSPACE alarm; writes are rejected"),
+        (|o| o.alarms.push((255, "CORRUPT".into())), "CRITICAL member ff has a CORRUPT alarm; writes are rejected"),
+        (
+            |o| o.members[1].applied_index = 18_999,
+            "WARNING member b is 1001 entries behind; its clients' reads and watches are late",
+        ),
         (
             |o| (o.members[1].committed_index, o.members[1].applied_index) = (9999, 9999),
-            "CRITICAL member b is 10001 entries behind",
+            "CRITICAL member b is 10001 entries behind; its clients' reads and watches are late",
         ),
         (|o| report(o).disks[0].free_bytes = 199, "WARNING member b has used 80.1% of its data disk"),
         (|o| report(o).disks[0].free_bytes = 0, "CRITICAL member b has used 100% of its data disk"),
@@ -160,14 +175,20 @@ fn each_problem_has_a_severity_and_a_summary() {
         (|o| report(o).quota_bytes = 0, "OK 3 of 3 voters up, leader a"),
         (
             |o| report(o).is_overloaded = true,
-            "WARNING member b was overloaded and rejected writes within the last minute",
+            "WARNING member b was overloaded and rejected writes within the last minute; some writes must be retried",
         ),
         (
             |o| report(o).is_short_of_memory = true,
-            "WARNING member b is short of memory, and delays or rejects large requests",
+            "WARNING member b is short of memory; large requests wait or are rejected",
         ),
-        (|o| report(o).fsync_latency_micros = 600_000, "WARNING member b has an fsync latency of 600.0ms"),
-        (|o| report(o).fsync_latency_micros = 1_500_000, "CRITICAL member b has an fsync latency of 1.5s"),
+        (
+            |o| report(o).fsync_latency_micros = 600_000,
+            "WARNING member b has an fsync latency of 600.0ms; writes may be slow",
+        ),
+        (
+            |o| report(o).fsync_latency_micros = 1_500_000,
+            "CRITICAL member b has an fsync latency of 1.5s; writes may be slow",
+        ),
         (
             |o| report(o).certificates[0].not_after -= 1,
             "WARNING member b has a peer certificate that expires in 29 days",
@@ -182,7 +203,7 @@ fn each_problem_has_a_severity_and_a_summary() {
                 certificate.is_ca = true;
                 certificate.not_after = NOW - 1;
             },
-            "CRITICAL member b has a peer CA certificate that has expired",
+            "CRITICAL member b has a peer CA certificate that has expired; new TLS connections fail",
         ),
         (|o| o.members[1].report = Report::Unsupported, "OK 3 of 3 voters up, leader a"),
         (
@@ -354,7 +375,7 @@ fn a_split_brain_of_many_keyspaces_is_one_finding() {
     assert_eq!(
         evaluate(&observation, &Thresholds::default()).summary,
         "keyspace k0 has a split brain: two sides. The keyspaces k1, k2, k3, k4, k5, k6, k7, k8, k9, k10 and 89 more \
-         have a split brain too"
+         have a split brain too; clients fail, or see different data on each side"
     );
 }
 

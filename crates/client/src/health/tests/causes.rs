@@ -1,0 +1,53 @@
+use quorate_proto::quorate_v1::PeerUrlMismatch;
+use quorate_proto::state::{NOT_COMMITTING, RECEIVING_SNAPSHOT, SHUTTING_DOWN, STARTING};
+
+use super::*;
+
+fn change_address(observation: &mut Observation) {
+    let mut mismatch = PeerUrlMismatch::default();
+    mismatch.stored = vec!["http://old:2380".into()];
+    mismatch.advertised = vec!["http://new:2380".into()];
+    report(observation).peer_url_mismatch = Some(mismatch);
+}
+
+#[test]
+fn one_fault_gives_one_finding_with_its_cause() {
+    let cases: &[(Change, &[Cause])] = &[
+        (|o| stop(o, 2, Liveness::Down(STARTING.into())), &[Cause::MemberStarting]),
+        (|o| o.members[1].errors = vec![RECEIVING_SNAPSHOT.into()], &[Cause::MemberCatchingUp]),
+        (|o| report(o).is_receiving_default_keyspace = true, &[Cause::MemberCatchingUp]),
+        (|o| o.members[1].errors = vec![SHUTTING_DOWN.into()], &[Cause::MemberStopping]),
+        (|o| o.members[0].errors = vec![format!("stalled: {NOT_COMMITTING}")], &[Cause::LeaderStuck]),
+        (|o| o.failed_endpoints = vec![("http://b:1".into(), NOT_READY.into())], &[Cause::UnreadyEndpoint]),
+        (
+            |o| {
+                o.failed_endpoints = vec![("http://b:1".into(), NOT_READY.into())];
+                o.members[1].errors = vec!["split brain: two timelines".into()];
+            },
+            &[Cause::SplitBrain],
+        ),
+        // The flag is often out of date after `member update`.
+        (change_address, &[]),
+        (
+            |o| {
+                change_address(o);
+                o.quorum_error = Some("no leader".into());
+            },
+            &[Cause::MembersMoved],
+        ),
+        (
+            |o| {
+                change_address(o);
+                o.members[1].is_cut_off = true;
+                o.members[1].errors = vec!["no leader".into()];
+            },
+            &[Cause::MemberMoved],
+        ),
+    ];
+    for (change, expected) in cases {
+        let mut observation = healthy();
+        change(&mut observation);
+        let findings = evaluate(&observation, &Thresholds::default()).findings;
+        assert_eq!(findings.iter().map(|finding| finding.cause).collect::<Vec<_>>(), *expected, "{findings:?}");
+    }
+}
