@@ -59,8 +59,9 @@ async fn leases_give_a_note_then_a_warning_and_then_a_hint() {
     }
     let said = failure(&cluster.endpoint(0), "lease grant 60");
     assert!(said.contains("Hint: the call met the limit on leases") && said.contains("raise --max-leases"), "{said}");
-    for name in ["quorate_limit_used", "quorate_limit_max"] {
-        assert_eq!(cluster.metric(0, &format!("{name}{{limit=\"max-leases\"}}")) as u64, 10);
+    let metrics = cluster.process(0).metrics().unwrap();
+    for (name, value) in [("used", 10), ("max", 10), ("reached", 1)] {
+        assert!(metrics.contains(&format!("\nquorate_limit_{name}{{limit=\"max-leases\"}} {value}\n")), "{metrics}");
     }
 }
 
