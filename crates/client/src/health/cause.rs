@@ -79,11 +79,11 @@ causes! {
     /// The old ID of a member that has rejoined is still listed.
     MemberRejoined = "member_rejoined", Member, NO_IMPACT;
     /// A voter is receiving a snapshot.
-    MemberCatchingUp = "member_catching_up", Member, NO_IMPACT;
+    MemberCatchingUp = "member_catching_up", Member, "its clients' calls may be late";
     /// A member is about to shut down or to be removed.
     MemberStopping = "member_stopping", Member, USE_ANOTHER;
     /// A member is slow or badly connected, and the others serve in its place.
-    MemberUnfit = "member_unfit", Member, NO_IMPACT;
+    MemberUnfit = "member_unfit", Member, "the other members serve in its place";
     /// The leader cannot commit or apply its entries.
     LeaderStuck = "leader_stuck", Member, "writes fail";
     /// A member reports another error.

@@ -7,7 +7,7 @@ use quorate_proto::settings::REPLICAS_DEFAULT;
 use quorate_proto::state::KeyspaceState;
 
 use super::evaluate::Evaluator;
-use super::{Cause, Check, Severity};
+use super::{Cause, Check, Liveness, Severity};
 
 /// The most keyspaces that one finding names.
 const NAMES_MAX: usize = 10;
@@ -33,11 +33,17 @@ impl Evaluator<'_> {
         };
         // The other checks cover the default keyspace, except for a stall that only its leader sees.
         let is_default_explained = self.has_problem(&[Check::Quorum, Check::Alarm, Check::Member]);
+        let down = self.observation.members.iter().filter(|member| matches!(member.liveness, Liveness::Down(_)));
+        let down: Vec<u64> = down.map(|member| member.id).collect();
         let is_explained = |keyspace: &KeyspaceStatus| {
             if !keyspace.split_brain.is_empty() {
                 return true;
             }
-            if keyspace.name == "default" { is_default_explained } else { has_only_alarms(keyspace) }
+            if keyspace.name == "default" {
+                is_default_explained
+            } else {
+                has_only_alarms(keyspace) || lacks_only(keyspace, &down)
+            }
         };
         for (state, severity, cause, remedy) in [
             (KeyspaceState::Unavailable, Severity::Critical, Cause::KeyspaceUnavailable, OUTAGE_REMEDY),
@@ -166,6 +172,14 @@ pub(super) fn keyspaces_have(keyspaces: &[&KeyspaceStatus]) -> Option<String> {
 /// Leaves out the default keyspace.
 pub(super) fn names_of(keyspaces: &[&KeyspaceStatus]) -> Vec<String> {
     keyspaces.iter().map(|keyspace| &keyspace.name).filter(|name| *name != "default").cloned().collect()
+}
+
+/// Whether it serves, and its only problems are its replicas on these members.
+fn lacks_only(keyspace: &KeyspaceStatus, members: &[u64]) -> bool {
+    let missing = keyspace.replicas.iter().filter(|replica| members.contains(&replica.member_id)).count();
+    // A redacted status has one problem in place of all.
+    let is_known = keyspace.state() == KeyspaceState::Degraded && !keyspace.is_redacted;
+    is_known && missing > 0 && missing == keyspace.problems_besides_alarms().len()
 }
 
 fn has_only_alarms(keyspace: &KeyspaceStatus) -> bool {

@@ -6,7 +6,7 @@ use quorate_proto::quorate_v1::{CertificateExpiry, PeerUrlMismatch};
 use quorate_proto::state::MemberError;
 
 use super::evaluate::Evaluator;
-use super::{Cause, Liveness, MemberObservation, Report, Severity};
+use super::{Cause, Finding, Liveness, MemberObservation, Report, Severity};
 
 const SNAPSHOT_REMEDY: &str = "Wait until it has caught up. Restarting it or the leader begins the transfer again";
 
@@ -122,6 +122,15 @@ impl Evaluator<'_> {
         }
         self.measurements.lag_entries = self.measurements.lag_entries.max(Some(lag));
         let severity = self.thresholds.lag_entries.severity(|limit| lag > *limit);
+        let explains_lag = |finding: &&mut Finding| {
+            matches!(finding.cause, Cause::MemberUnfit | Cause::MemberCatchingUp)
+                && finding.member == Some(member.label())
+        };
+        if let Some(finding) = self.findings.iter_mut().find(explains_lag).filter(|_| severity > Severity::Ok) {
+            finding.severity = finding.severity.max(severity);
+            finding.message += &format!(", and is {lag} entries behind");
+            return;
+        }
         let remedy = "If the lag does not shrink, check its disk, its CPU and its connection to the leader";
         self.flag(severity, Cause::Lag, member.label(), format!("is {lag} entries behind"), remedy);
     }

@@ -1,5 +1,5 @@
 use quorate_proto::quorate_v1::PeerUrlMismatch;
-use quorate_proto::state::{NOT_COMMITTING, RECEIVING_SNAPSHOT, SHUTTING_DOWN, STARTING};
+use quorate_proto::state::{NOT_COMMITTING, RECEIVING_SNAPSHOT, SHUTTING_DOWN, STARTING, UNFIT};
 
 use super::*;
 
@@ -15,6 +15,26 @@ fn one_fault_gives_one_finding_with_its_cause() {
     let cases: &[(Change, &[Cause])] = &[
         (|o| stop(o, 2, Liveness::Down(STARTING.into())), &[Cause::MemberStarting]),
         (|o| o.members[1].errors = vec![RECEIVING_SNAPSHOT.into()], &[Cause::MemberCatchingUp]),
+        (
+            |o| {
+                o.members[1].errors = vec![format!("{UNFIT}its disk is slow")];
+                o.members[1].applied_index = 0;
+            },
+            &[Cause::MemberUnfit],
+        ),
+        (
+            |o| {
+                stop(o, 2, down());
+                let mut keyspace = KeyspaceStatus::default();
+                keyspace.name = "shop".into();
+                keyspace.state = "degraded".into();
+                keyspace.problems = vec!["member c does not respond".into()];
+                keyspace.replicas = vec![ReplicaStatus::default()];
+                keyspace.replicas[0].member_id = 3;
+                o.keyspaces = Ok(vec![keyspace]);
+            },
+            &[Cause::MemberDown],
+        ),
         (|o| report(o).is_receiving_default_keyspace = true, &[Cause::MemberCatchingUp]),
         (|o| o.members[1].errors = vec![SHUTTING_DOWN.into()], &[Cause::MemberStopping]),
         (|o| o.members[0].errors = vec![format!("stalled: {NOT_COMMITTING}")], &[Cause::LeaderStuck]),
