@@ -59,7 +59,7 @@ async fn leases_give_a_note_then_a_warning_and_then_a_hint() {
     }
     let said = failure(&cluster.endpoint(0), "lease grant 60");
     assert!(said.contains("Hint: the call met the limit on leases") && said.contains("raise --max-leases"), "{said}");
-    let metrics = cluster.process(0).metrics().unwrap();
+    let metrics = cluster.member(0).metrics().unwrap();
     for (name, value) in [("used", 10), ("max", 10), ("reached", 1)] {
         assert!(metrics.contains(&format!("\nquorate_limit_{name}{{limit=\"max-leases\"}} {value}\n")), "{metrics}");
     }
@@ -145,7 +145,7 @@ mod slow {
         let Some(cluster) = start(ClusterSpec::new(1).flag("--memory-mib=64")).await else { return };
         let client = connect(&cluster, "").await;
         for number in 0u32.. {
-            // The keys share no prefix, so the index holds all of their bytes.
+            // The keys share almost no prefix, so the index holds all of their bytes.
             let key = format!("{number}/{}", "k".repeat(250_000));
             if client.put(key, "", None).await.is_err_and(|error| error.is_no_space()) {
                 break;
@@ -158,11 +158,10 @@ mod slow {
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn a_peer_port_is_recognized() {
         let Some(cluster) = start(ClusterSpec::new(1)).await else { return };
-        let members = cli(&cluster).run("member list");
-        let peer_url = members.split(", ").nth(3).unwrap();
+        let peer_url = cluster.member(0).peer_url();
         let quorate = Quorate::find().unwrap();
         quorate_testkit::wait::eventually_blocking("the hint", || {
-            let (_, said) = quorate.run_failing(&["--endpoints", peer_url, "--command-timeout=1s", "get", "key"]);
+            let (_, said) = quorate.run_failing(&["--endpoints", &peer_url, "--command-timeout=1s", "get", "key"]);
             said.contains("Hint: this may be a member's peer port")
         });
     }
