@@ -83,7 +83,7 @@ impl Ledger {
     }
 
     /// The bytes in a pool, and its present limit. Neither pool can take everything from the other.
-    fn pool(&self, pool: Pool) -> (usize, usize) {
+    pub fn pool(&self, pool: Pool) -> (usize, usize) {
         let all = if self.is_short { self.bytes_max() / 4 } else { self.bytes_max() };
         let clients_max = clients_max(all);
         let work_max = if self.is_tight && !self.is_short { work_max(all) / 2 } else { work_max(all) };
