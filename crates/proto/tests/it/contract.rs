@@ -306,6 +306,7 @@ fn generated_own() -> BTreeMap<String, RoundTrip> {
             ChangesRequest ChangesResponse RevisionChanges ArchiveReadRequest ArchiveReadResponse
             ClusterOverviewRequest ClusterOverviewResponse MemberOverview ActiveAlarm HealthFinding
             TopRequest TopResponse LoadSource
+            EventsRequest EventsResponse ClusterEvent TrafficRequest TrafficResponse TrafficInterval
             KeyspaceSettings ZoneList KeyspaceCreateRequest KeyspaceCreateResponse KeyspaceUpdateRequest
             KeyspaceUpdateResponse KeyspaceDeleteRequest KeyspaceDeleteResponse KeyspaceListRequest KeyspaceListResponse
             KeyspaceStatus KeyspaceAlarm ReplicaStatus MemberDrainRequest MemberDrainResponse
@@ -317,6 +318,7 @@ fn generated_own() -> BTreeMap<String, RoundTrip> {
             SignOutRequest SignOutResponse
         }
         "quorate.peer.v1" peer {
+            Recall RecallReply Event EventReply TrafficSample
             DiskMark Compression TermCheck ReplicaTerm LeaderDurable LeaderDurableReply
             Hello HelloReply LogId Vote Request Response Failure Append LogEntry AppendReply Matching VoteRequest
             VoteReply TransferLeader TransferLeaderReply ReadIndex ReadIndexReply Forward ForwardReply LeaseRenew
