@@ -16,6 +16,7 @@ const FOLDERS: &[&str] = &[
     "raft",
     "peer",
     "condition",
+    "journal",
     "timeline",
     "data_dir",
     "env",

@@ -41,6 +41,8 @@ mod data_dir;
 pub mod env;
 mod fleet;
 mod integrity;
+#[doc(hidden)]
+pub mod journal;
 mod keyspace;
 #[cfg(test)]
 mod layers;

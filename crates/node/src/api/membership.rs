@@ -223,6 +223,7 @@ impl Node {
         if !members.iter().any(|m| m.id == target && !m.is_learner) {
             return Err(Error::BadLeaderTransferee);
         }
+        group.record_handover(target, "`move-leader` asked for it");
         let moved = membership::move_leader(group, target, TRANSFER_TIMEOUT).await;
         if moved { Ok(()) } else { Err(Error::LeaderTransferTimeout) }
     }

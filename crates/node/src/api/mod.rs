@@ -18,6 +18,7 @@ mod membership;
 #[cfg(feature = "metrics")]
 mod metrics;
 mod node;
+mod recent;
 mod recovery;
 #[cfg(feature = "store")]
 mod store;

@@ -235,6 +235,7 @@ async fn remove(group: &Group, config: &Config, id: MemberId) -> Result<Option<u
     if id == me {
         // A leader cannot complete its own removal, so let its successor do it.
         if let Some(successor) = find_successor(group, config, Suitability::Unreachable) {
+            group.record_handover(successor, "it is being removed");
             group.transfer_leadership(successor, STEP_DOWN_TIMEOUT).await;
         }
         return Err(Error::NotLeader);

@@ -31,6 +31,9 @@ pub(super) async fn change_group(replicas: &Replicas, config: &Config, change: G
         GroupAction::SetUp => return set_up(group, &change.root_password_hash).await,
         GroupAction::TransferLeadership => {
             let is_voter = membership::find(group, id)?.voter;
+            if is_voter {
+                group.record_handover(id, "the keyspace's leader or replicas are being moved");
+            }
             let has_moved = is_voter && group.transfer_leadership(id, membership::STEP_DOWN_TIMEOUT).await;
             return if has_moved { Ok(()) } else { Err(Error::BadLeaderTransferee) };
         }

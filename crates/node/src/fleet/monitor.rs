@@ -142,6 +142,10 @@ impl Monitor {
             if let Some(successor) = successor {
                 // If the transfer fails, the count starts again.
                 record_departure(&replica, condition, "transferring leadership");
+                group.record_handover(
+                    successor,
+                    condition.fault.map_or("it is still applying its log".into(), |it| it.to_string()),
+                );
                 self.handing_over.insert(replica.id);
                 handovers.push((replica, successor));
             } else {

@@ -171,6 +171,8 @@ impl Group {
             | PeerRequest::Rebuild(_)
             | PeerRequest::PullBegin(_)
             | PeerRequest::PullNext(_)
+            | PeerRequest::Recall(_)
+            | PeerRequest::Event(_)
             | PeerRequest::Recovery(_)
             | PeerRequest::Fleet(_)
             | PeerRequest::Probe(_)

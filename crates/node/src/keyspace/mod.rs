@@ -6,6 +6,7 @@ pub(crate) mod browse;
 mod cluster_version;
 mod condition;
 mod contention;
+mod events;
 pub mod lease_clock;
 mod lease_forwarder;
 mod lease_time;

@@ -356,6 +356,7 @@ impl Group {
             }
             None => tracing::error!(parent: span, "this member's disk has no free space; raising NOSPACE"),
         }
+        self.record_no_space(if exceeded_at.is_some() { "the quota is used up" } else { "it is out of disk space" });
         self.space.claim_alarm(exceeded_at);
         let group = self.clone();
         let raised = tokio::spawn(async move {

@@ -4,6 +4,7 @@ mod bootstrap;
 mod directory;
 mod encryption;
 pub(crate) mod error;
+mod events;
 mod lost_files;
 mod open;
 mod peer_service;

@@ -187,6 +187,13 @@ impl Service {
                 let activity = activity.get().filter(|_| request.with_activity).map(|it| it(&replica.keyspace));
                 pb::MemberStatus { report: report.unwrap_or_default(), activity, ..health::local(group, &self.config) }
             }))),
+            PeerRequest::Recall(request) => {
+                Ok(PeerResponse::Recall(blocking(|| group.peers().journal.recall(request))))
+            }
+            PeerRequest::Event(event) => {
+                group.peers().journal.keep_copy(event);
+                Ok(PeerResponse::Event(pb::EventReply {}))
+            }
             PeerRequest::Rebuild(request) => {
                 let rebuild_permit =
                     Box::pin(self.rebuild_permit.request(group, MemberId::new(request.member_id), &self.config)).await;
@@ -385,6 +392,8 @@ impl PeerService for Service {
                 | PeerRequest::Rebuild(_)
                 | PeerRequest::PullBegin(_)
                 | PeerRequest::PullNext(_)
+                | PeerRequest::Recall(_)
+                | PeerRequest::Event(_)
                 | PeerRequest::Hash(_)
                 | PeerRequest::Fleet(_)
                 | PeerRequest::Recovery(_),

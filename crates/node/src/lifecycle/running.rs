@@ -1,5 +1,6 @@
 //! The resources of a running node, and their orderly shutdown.
 
+use super::events::record_stop;
 use super::peer_service::TunnelHandler;
 use super::wal::{SHUTDOWN_TIMEOUT, close_wal};
 use crate::cluster::autopilot::Agent;
@@ -95,6 +96,7 @@ impl Running {
 
     async fn stop_everything(&self) {
         self.group.peers().stop_notice.announce_shutdown();
+        record_stop(&self.group, self.stopped.borrow().clone());
         let mut stopped = self.stopped.subscribe();
         tokio::select! {
             biased;

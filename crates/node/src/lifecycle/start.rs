@@ -1,6 +1,7 @@
 //! Starts a node: recovers its data, then starts Raft, the peer listeners and the background tasks.
 
 use super::directory::{Directory, LockedWal};
+use super::events::record_unusual_start;
 use super::open::{check_data, recover};
 use super::removal::accept_removal;
 use super::running::{Running, ShutdownGuard};
@@ -206,6 +207,7 @@ async fn start_once(
         running.shutdown().await;
         return Err(error);
     }
+    record_unusual_start(&running.group, forced, markers.is_rebuilt);
     running.start_tasks(markers.rebuilds(), expulsion, witness);
     Ok(running)
 }

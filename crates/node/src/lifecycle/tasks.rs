@@ -15,7 +15,7 @@ use crate::common::settings::Settings;
 use crate::common::stop_signal::stop;
 use crate::common::supervisor::Supervisor;
 use crate::env::{BoxFuture, Env};
-use crate::fleet::{Fleet, HostLoop, Monitor, observe_outages, send_pulses};
+use crate::fleet::{Fleet, HostLoop, Monitor, Recorder, observe_outages, send_pulses};
 use crate::integrity::rebuild::{self, IntegrityMonitor, PeersFile};
 use crate::integrity::scrub::{NamedGroups, Scrub};
 use crate::keyspace::Group;
@@ -71,6 +71,7 @@ impl Running {
         self.spawn("pulses", send_pulses(Arc::downgrade(&fleet.replicas), config.election_timeout));
         self.spawn("outages", observe_outages(Arc::downgrade(&fleet.replicas), config.election_timeout));
         self.spawn("reconciler", Reconciler::new(fleet, autopilot.clone()).run());
+        self.spawn("recorder", Recorder::new(&fleet.replicas, &fleet.catalog, config.election_timeout).run());
         self.spawn("WAL watch", stop_if_wal_panics(self.log_ended.clone(), stopped.clone()));
         let files = FileMonitor::new(weak(), wal.clone(), &config.data_dir, env.as_ref(), stopped.clone());
         self.spawn_dedicated("quorate-files", files.run());

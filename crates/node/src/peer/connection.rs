@@ -491,6 +491,7 @@ impl Link {
 
     fn report(&self, error: &PeerError, reason: pb::Refusal) {
         let text = error.to_string();
+        self.traffic.dial_error.lock().clone_from(&text);
         let suppressed = self.log_throttle.lock().take(&text);
         if let Some(suppressed) = suppressed {
             tracing::warn!(

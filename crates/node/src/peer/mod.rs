@@ -10,6 +10,7 @@ mod client_calls;
 mod compression;
 mod connection;
 pub(crate) mod error;
+mod events;
 pub(crate) mod fleet_call;
 mod frame;
 mod listen;
@@ -38,6 +39,7 @@ use crate::common::stop_notice::StopNotice;
 use crate::condition::Conditions;
 use crate::data_dir::identity::DataIdentity;
 use crate::env::{ByteStream, Env};
+use crate::journal::Journal;
 use futures::future::select_ok;
 use parking_lot::Mutex;
 use pb::request::Kind as PeerRequest;
@@ -169,6 +171,8 @@ pub(crate) struct Peers {
     pub(crate) is_newer_than_0_4: Mutex<BTreeMap<MemberId, bool>>,
     /// Of this member and its peers.
     pub(crate) conditions: Conditions,
+    /// Write to it with [`Self::record_event`] and [`Self::report_problems`], which send the peers their copies.
+    pub(crate) journal: Journal,
 }
 
 /// Where a member may be. The handshake tells whether it is there.
@@ -208,6 +212,7 @@ impl Peers {
         let (members, traffic, late_heartbeats) = Default::default();
         let bulk_window = Semaphore::new(bulk::WINDOW);
         let conditions = Conditions::new(identity.member_id, idle_timeout);
+        let journal = Journal::new(env.clone(), identity.member_id);
         Arc::new(Self {
             env,
             identity,
@@ -222,6 +227,7 @@ impl Peers {
             stop_notice: StopNotice::default(),
             is_newer_than_0_4: Mutex::default(),
             conditions,
+            journal,
         })
     }
 

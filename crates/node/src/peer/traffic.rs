@@ -26,6 +26,8 @@ pub(crate) struct Traffic {
     connected: AtomicBool,
     /// Whether the latest attempt to connect to the peer has failed.
     pub(crate) cannot_be_dialled: AtomicBool,
+    /// Why the last attempt that failed did.
+    pub(super) dial_error: Mutex<String>,
     /// Whether the peer's latest response said the same of this member.
     pub(crate) cannot_dial_back: AtomicBool,
     /// Whether the latest attempt to connect got no response at all, not even a refusal.
@@ -52,6 +54,7 @@ impl Default for Traffic {
             receive_failures: AtomicU64::new(0),
             connected: AtomicBool::new(false),
             cannot_be_dialled: AtomicBool::new(false),
+            dial_error: Mutex::default(),
             cannot_dial_back: AtomicBool::new(false),
             is_silent: watch::Sender::new(false),
             refuses_connections: AtomicBool::new(false),

@@ -342,6 +342,11 @@ impl<H: ApplyHooks> RaftGroup<H> {
         Ok(codec::vote_response_to_pb(&response.map_err(io::Error::other)?))
     }
 
+    /// Whether the leader of `term` has begun to transfer its leadership.
+    pub(crate) fn was_handed_over(&self, term: Term) -> bool {
+        self.view.contact.is_transferring(term)
+    }
+
     /// Handles a leadership transfer request. Returns the reason if Raft rejects it, or an empty string.
     pub(crate) async fn handle_transfer(&self, request: pb::TransferLeader) -> Result<String, FatalError> {
         let from = codec::vote_from_pb(

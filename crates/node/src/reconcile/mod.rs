@@ -168,5 +168,6 @@ async fn move_leader_to_zone(cluster: &Group, zone: &str, view: &View, survey: &
     let voters = voters::transferees_in_zone(view, zone).map(|id| (id, suitability(id)));
     let Some(transferee) = choose_successor(voters, Suitability::Fit) else { return false };
     tracing::info!(to = survey.name(transferee.get()), zone, "transferring leadership to the leader zone");
+    cluster.record_handover(transferee, "it is outside the leader zone");
     membership::move_leader(cluster, transferee, membership::STEP_DOWN_TIMEOUT).await
 }

@@ -7,6 +7,7 @@ use crate::cluster::{Member, catch_up, membership};
 use crate::common::error::Error;
 use crate::common::settings::Settings;
 use crate::fleet::survey::Survey;
+use crate::journal::{Event, EventKind, Mention};
 use crate::keyspace::Group;
 use quorate_core::{MemberId, Term};
 use std::collections::BTreeMap;
@@ -82,6 +83,9 @@ impl Observer {
                     member = format!("{id:x}"),
                     "member is past --dead-member-timeout, or another has its address; it is replaced where possible"
                 );
+                let reason = "it is past --dead-member-timeout, or another member has its address";
+                let dead = Event::warning(format!("{} is replaced where possible, because {reason}", Mention(id)));
+                cluster.record_event(EventKind::Membership, dead);
             }
             history.is_dead = is_dead;
             survey.members.entry(id.get()).and_modify(|surveyed| surveyed.is_dead = is_dead);

@@ -137,10 +137,12 @@ impl Replica {
     pub async fn step_down(&self, config: &Config) {
         if self.group.role().is_leader
             && let Some(successor) = find_successor(&self.group, config, Suitability::Unreachable)
-            && !self.group.transfer_leadership(successor, membership::STEP_DOWN_TIMEOUT).await
         {
-            let keyspace = &self.keyspace;
-            tracing::warn!(keyspace, "leadership transfer timed out; the remaining members will elect a leader");
+            self.group.record_handover(successor, "it is about to stop");
+            if !self.group.transfer_leadership(successor, membership::STEP_DOWN_TIMEOUT).await {
+                let keyspace = &self.keyspace;
+                tracing::warn!(keyspace, "leadership transfer timed out; the remaining members will elect a leader");
+            }
         }
     }
 

@@ -210,6 +210,7 @@ impl IntegrityMonitor {
             // The leader's data is copied to the others, so a quarantined member must not lead. A quarantined
             // successor passes leadership on in the same way.
             let successor = find_successor(group, &self.config, Suitability::Unreachable).ok_or(Error::NoLeader)?;
+            group.record_handover(successor, "it has to rebuild its data");
             group.transfer_leadership(successor, membership::STEP_DOWN_TIMEOUT).await;
             return Ok(());
         }

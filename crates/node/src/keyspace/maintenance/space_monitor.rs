@@ -133,6 +133,7 @@ impl SpaceMonitor {
         if raise {
             let resource = if has_memory { "disk space" } else { "memory for keys, leases and users" };
             tracing::error!("out of {resource}; raising NOSPACE and rejecting writes until some is freed");
+            group.record_no_space(format_args!("it is out of {resource}"));
             group.space.claim_alarm(None);
         } else if group.storage_fault().is_some() {
             tracing::info!("the other replicas have space; clearing NOSPACE");
