@@ -20,6 +20,7 @@ mod encryption;
 mod encryption_leaks;
 mod environment;
 mod etcdctl_tour;
+mod events;
 mod file_modes;
 mod formats;
 mod frozen_disk;

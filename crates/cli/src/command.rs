@@ -14,6 +14,7 @@ use crate::commands::del::DelArgs;
 use crate::commands::downgrade::DowngradeCommand;
 use crate::commands::elect::ElectArgs;
 use crate::commands::endpoint::EndpointArgs;
+use crate::commands::events::EventsArgs;
 use crate::commands::export::ExportArgs;
 use crate::commands::get::GetArgs;
 use crate::commands::import::ImportArgs;
@@ -47,6 +48,13 @@ pub enum ClientCommand {
     #[command(after_help = "Exits with 1 if a problem is critical. For monitoring, use `quorate check \
                       health`.\n\nExamples:\n  quorate status --wait 1m\n  quorate status -w json")]
     Status(StatusArgs),
+
+    /// Show what happened lately: elections, outages, alarms, limits and changes of membership
+    #[command(
+        after_help = "Merges what all members remember. Works without a quorum.\n\nExamples:\n  quorate events\n  \
+                            quorate events --since 03:00 --until 03:20\n  quorate events --keyspace team-a -w json"
+    )]
+    Events(EventsArgs),
 
     /// Show which keyspaces, users, clients and key prefixes cause the load
     #[command(after_help = "Adds up what all members served in the last 5 to 10 seconds, until interrupted. Time is \
@@ -237,6 +245,7 @@ async fn dispatch(command: ClientCommand, context: &Context) -> Result<(), CliEr
     match command {
         ClientCommand::Context(command) => command.run(context).await,
         ClientCommand::Status(args) => args.run(context).await,
+        ClientCommand::Events(args) => args.run(context).await,
         ClientCommand::Top(args) => args.run(context).await,
         ClientCommand::Cert(args) => args.run(context),
         ClientCommand::Put(args) => args.run(context).await,

@@ -359,6 +359,16 @@ service! {
 }
 
 service! {
+    /// The recent past of the whole cluster, from any one member.
+    Recent at "quorate.v1.Recent" {
+        /// Returns the members' events, merged into one story.
+        events = "Events" read_anywhere (qpb::EventsRequest) -> qpb::EventsResponse;
+        /// Returns the rates, latencies and errors of the last hour.
+        traffic = "Traffic" read_anywhere (qpb::TrafficRequest) -> qpb::TrafficResponse;
+    }
+}
+
+service! {
     /// Keyspace management, for clients of the default keyspace.
     Keyspaces at "quorate.v1.Keyspaces" {
         /// Creates a keyspace. This can take 20 s; see [`Client::with_timeout`].
@@ -449,6 +459,8 @@ accessors! {
     overview -> Overview;
     /// Returns the raw Activity service.
     activity -> Activity;
+    /// Returns the raw Recent service.
+    recent -> Recent;
     /// Returns the raw Keyspaces service.
     keyspaces -> Keyspaces;
     /// Returns the raw Fleet service.

@@ -79,7 +79,7 @@ pub struct Request {
     pub wal_position: u64,
     #[prost(
         oneof = "request::Kind",
-        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 24, 25, 26, 27, 28"
+        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 24, 25, 26, 27, 28, 40, 41"
     )]
     pub kind: ::core::option::Option<request::Kind>,
 }
@@ -139,6 +139,10 @@ pub mod request {
         Probe(super::Probe),
         #[prost(message, tag = "28")]
         LeaderCheck(super::LeaderCheck),
+        #[prost(message, tag = "40")]
+        Recall(super::Recall),
+        #[prost(message, tag = "41")]
+        Event(super::Event),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -153,7 +157,7 @@ pub struct Response {
     pub cannot_dial_back: bool,
     #[prost(
         oneof = "response::Kind",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 21, 22, 23, 25, 26"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 21, 22, 23, 25, 26, 40, 41"
     )]
     pub kind: ::core::option::Option<response::Kind>,
 }
@@ -210,6 +214,10 @@ pub mod response {
         Condition(super::MemberCondition),
         #[prost(message, tag = "26")]
         LeaderCheck(super::LeaderCheckReply),
+        #[prost(message, tag = "40")]
+        Recall(super::RecallReply),
+        #[prost(message, tag = "41")]
+        Event(super::EventReply),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -586,6 +594,72 @@ pub struct PullBeginReply {
 /// The response is a SnapshotChunk. A chunk without records marks the end.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PullNext {}
+/// Requests what a member remembers of the recent past.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Recall {
+    /// With the default keyspace's ID, the request covers the whole member.
+    #[prost(uint32, tag = "1")]
+    pub keyspace_id: u32,
+    /// Leaves out what is older, except ongoing events. The members' clocks may differ.
+    #[prost(uint64, tag = "2")]
+    pub age_millis_max: u64,
+    /// Requests `samples` instead of `events`.
+    #[prost(bool, tag = "3")]
+    pub is_for_traffic: bool,
+}
+/// Its times are by the responder's clock, except those of copied events.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RecallReply {
+    #[prost(uint64, tag = "1")]
+    pub now_millis: u64,
+    #[prost(uint64, tag = "2")]
+    pub started_millis: u64,
+    #[prost(message, repeated, tag = "3")]
+    pub events: ::prost::alloc::vec::Vec<Event>,
+    #[prost(message, repeated, tag = "4")]
+    pub samples: ::prost::alloc::vec::Vec<TrafficSample>,
+}
+/// See quorate.v1.ClusterEvent. As a request, it asks the receiver to keep a copy, in case the sender dies.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Event {
+    /// The member that recorded it.
+    #[prost(uint64, tag = "1")]
+    pub member_id: u64,
+    /// Increases with each event of that member.
+    #[prost(uint64, tag = "2")]
+    pub number: u64,
+    #[prost(uint64, tag = "3")]
+    pub time_millis: u64,
+    #[prost(enumeration = "EventKind", tag = "4")]
+    pub kind: i32,
+    #[prost(enumeration = "EventSeverity", tag = "5")]
+    pub severity: i32,
+    #[prost(string, tag = "6")]
+    pub message: ::prost::alloc::string::String,
+    #[prost(string, tag = "7")]
+    pub detail: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "8")]
+    pub keyspaces: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "9")]
+    pub is_ongoing: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EventReply {}
+/// The calls that ended on one member in one interval. See quorate.v1.TrafficInterval.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TrafficSample {
+    #[prost(uint64, tag = "1")]
+    pub end_millis: u64,
+    /// Counts by latency: up to 0.1 ms, 0.2 ms, 0.4 ms and so on. Trailing zeros are left out.
+    #[prost(uint64, repeated, tag = "2")]
+    pub reads: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, repeated, tag = "3")]
+    pub writes: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, tag = "4")]
+    pub failed: u64,
+    #[prost(uint64, tag = "5")]
+    pub rejected: u64,
+}
 /// Requests a member's status.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StatusRequest {
@@ -800,6 +874,94 @@ impl Refusal {
             "WIPED" => Some(Self::Wiped),
             "NOT_ME" => Some(Self::NotMe),
             "VERSION" => Some(Self::Version),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum EventKind {
+    /// A member starts, stops or is paused.
+    Process = 0,
+    /// Another member does not respond.
+    Peer = 1,
+    Quorum = 2,
+    Election = 3,
+    Handover = 4,
+    Condition = 5,
+    Alarm = 6,
+    Limit = 7,
+    /// Calls fail.
+    Errors = 8,
+    Membership = 9,
+    Backup = 10,
+}
+impl EventKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Process => "EVENT_KIND_PROCESS",
+            Self::Peer => "EVENT_KIND_PEER",
+            Self::Quorum => "EVENT_KIND_QUORUM",
+            Self::Election => "EVENT_KIND_ELECTION",
+            Self::Handover => "EVENT_KIND_HANDOVER",
+            Self::Condition => "EVENT_KIND_CONDITION",
+            Self::Alarm => "EVENT_KIND_ALARM",
+            Self::Limit => "EVENT_KIND_LIMIT",
+            Self::Errors => "EVENT_KIND_ERRORS",
+            Self::Membership => "EVENT_KIND_MEMBERSHIP",
+            Self::Backup => "EVENT_KIND_BACKUP",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "EVENT_KIND_PROCESS" => Some(Self::Process),
+            "EVENT_KIND_PEER" => Some(Self::Peer),
+            "EVENT_KIND_QUORUM" => Some(Self::Quorum),
+            "EVENT_KIND_ELECTION" => Some(Self::Election),
+            "EVENT_KIND_HANDOVER" => Some(Self::Handover),
+            "EVENT_KIND_CONDITION" => Some(Self::Condition),
+            "EVENT_KIND_ALARM" => Some(Self::Alarm),
+            "EVENT_KIND_LIMIT" => Some(Self::Limit),
+            "EVENT_KIND_ERRORS" => Some(Self::Errors),
+            "EVENT_KIND_MEMBERSHIP" => Some(Self::Membership),
+            "EVENT_KIND_BACKUP" => Some(Self::Backup),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum EventSeverity {
+    Info = 0,
+    Warning = 1,
+    Critical = 2,
+    Resolved = 3,
+}
+impl EventSeverity {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Info => "EVENT_SEVERITY_INFO",
+            Self::Warning => "EVENT_SEVERITY_WARNING",
+            Self::Critical => "EVENT_SEVERITY_CRITICAL",
+            Self::Resolved => "EVENT_SEVERITY_RESOLVED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "EVENT_SEVERITY_INFO" => Some(Self::Info),
+            "EVENT_SEVERITY_WARNING" => Some(Self::Warning),
+            "EVENT_SEVERITY_CRITICAL" => Some(Self::Critical),
+            "EVENT_SEVERITY_RESOLVED" => Some(Self::Resolved),
             _ => None,
         }
     }

@@ -16,7 +16,7 @@ const LABEL_COLUMNS_MAX: usize = 30;
 const TOPICS: &[(&str, &str)] = &[
     ("Set up", "demo init server context cert config"),
     ("Keys", "put get del ls history diff revert du txn watch lease lock elect"),
-    ("Observe", "status top ui check endpoint alarm"),
+    ("Observe", "status events top ui check endpoint alarm"),
     ("Manage", "apply keyspace member user role auth"),
     ("Maintain", "compaction defrag recover trash move-leader downgrade hashkv debug"),
     ("Copy", "backup snapshot export import migrate make-mirror"),

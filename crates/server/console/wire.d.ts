@@ -96,9 +96,34 @@ interface Permission {
   range_end?: string;
 }
 
-interface LatencyBucket {
-  max_micros: string;
-  count: string;
+interface ClusterEvent {
+  time_millis: string;
+  kind: string;
+  severity: string;
+  message: string;
+  detail?: string;
+  keyspaces?: string[];
+  seen_by?: string[];
+  is_ongoing?: boolean;
+  repeats?: number;
+  last_time_millis?: string;
+}
+
+interface Events {
+  events?: ClusterEvent[];
+  omitted?: number;
+  problems?: string[];
+  known_since_millis?: string;
+}
+
+interface TrafficInterval {
+  end_millis: string;
+  reads?: string;
+  writes?: string;
+  read_p99_micros?: string;
+  write_p99_micros?: string;
+  failed?: string;
+  rejected?: string;
 }
 
 interface BackupReport {
@@ -142,8 +167,6 @@ interface Member {
     zone?: string;
     quota_used_bytes?: string;
     quota_bytes?: string;
-    reads?: LatencyBucket[];
-    writes?: LatencyBucket[];
     backup?: BackupReport;
   };
 }
@@ -254,6 +277,7 @@ interface Responses {
   };
   "quorate/changes": ChangesResponse;
   "quorate/diff": DiffResponse;
+  "quorate/events": Events;
   "quorate/history": { events?: KeyEvent[]; time_seconds?: string[]; compact_revision?: string; next?: string };
   "quorate/keyspace/create": { root_password?: string };
   "quorate/keyspace/delete": { kept_seconds?: string; is_backup_behind?: boolean };
@@ -265,6 +289,7 @@ interface Responses {
   "quorate/revision-at": { revision?: string; compact_revision?: string; has_backup?: boolean };
   "quorate/sign-out": { is_revoked?: boolean };
   "quorate/top": Top;
+  "quorate/traffic": { intervals?: TrafficInterval[]; interval_millis: string };
   "quorate/trash/list": {
     entries?: TrashEntry[];
     unreachable_members?: string[];

@@ -12,6 +12,7 @@ pub(crate) mod del;
 pub(crate) mod downgrade;
 pub(crate) mod elect;
 pub mod endpoint;
+pub(crate) mod events;
 pub(crate) mod export;
 pub(crate) mod get;
 pub(crate) mod import;

@@ -1,11 +1,38 @@
-// A line chart of the reads and writes in recent samples.
+// Line charts of the recent traffic.
 
 import { h, svg } from "./dom.js";
 import { clock, rounded } from "./format.js";
-import { cluster, WINDOW_MS } from "./monitor.js";
+import { cluster } from "./monitor.js";
+import { endOf, HOUR_MS, recent } from "./recent.js";
 
-/** The line is interrupted where samples are further apart than this. */
-const GAP_MS = 5000;
+/** A chart covers the time that the members remember, but at least this. */
+const WINDOW_MS_MIN = 120_000;
+
+/** @typedef {{name: string, label: string, valueOf: (interval: TrafficInterval) => number | null}} Line */
+
+/** @type {(calls: string | undefined) => number} */
+const perSecond = (calls) => (Number(calls ?? 0) * 1000) / recent.intervalMs;
+
+/** @type {(micros: string | undefined) => number | null} */
+const millis = (micros) => (micros ? Number(micros) / 1000 : null);
+
+export const requestChart = () =>
+  chart("/s", [
+    { name: "reads", label: "Reads", valueOf: ({ reads }) => perSecond(reads) },
+    { name: "writes", label: "Writes", valueOf: ({ writes }) => perSecond(writes) },
+  ]);
+
+export const latencyChart = () =>
+  chart(" ms", [
+    { name: "reads", label: "Reads", valueOf: ({ read_p99_micros }) => millis(read_p99_micros) },
+    { name: "writes", label: "Writes", valueOf: ({ write_p99_micros }) => millis(write_p99_micros) },
+  ]);
+
+export const errorChart = () =>
+  chart("/s", [
+    { name: "rejected", label: "Rejected at a limit", valueOf: ({ rejected }) => perSecond(rejected) },
+    { name: "failed", label: "Failed", valueOf: ({ failed }) => perSecond(failed) },
+  ]);
 
 /**
  * The smallest of 1, 2, 5, 10, 20 and so on that is at least `value`.
@@ -16,35 +43,30 @@ function ceiling(value) {
   return ([1, 2, 5].find((step) => step * power >= value) ?? 10) * power;
 }
 
-/**
- * @param {import("./monitor.js").Sample[]} samples
- * @param {keyof import("./monitor.js").Traffic} measure
- * @param {string} unit
- * @returns {HTMLElement}
- */
-export function chart(samples, measure, unit) {
-  const latest = samples.at(-1);
-  const top = ceiling(
-    Math.max(0, ...samples.flatMap(({ reads, writes }) => [reads[measure] ?? 0, writes[measure] ?? 0])),
-  );
-  const series = /** @type {const} */ (["reads", "writes"]).map((kind) => {
+/** @type {(unit: string, lines: Line[]) => HTMLElement} */
+function chart(unit, lines) {
+  const { intervals, intervalMs } = recent;
+  const [oldest, latest] = [intervals.at(0), intervals.at(-1)];
+  const end = latest ? endOf(latest) : Date.now();
+  const windowMs = Math.min(HOUR_MS, Math.max(WINDOW_MS_MIN, oldest ? end - endOf(oldest) : 0));
+  const top = ceiling(Math.max(0, ...lines.flatMap(({ valueOf }) => intervals.map((it) => valueOf(it) ?? 0))));
+  const series = lines.map(({ name, label, valueOf }) => {
     let [path, previous] = ["", 0];
-    for (const sample of samples) {
-      const value = sample[kind][measure];
-      if (value === null || !latest) continue;
-      const point = `${100 - ((latest.time - sample.time) / WINDOW_MS) * 100} ${100 - (value / top) * 100}`;
-      // A lone point is drawn as a dot.
-      path += sample.time - previous > GAP_MS ? `M${point}h0` : `L${point}`;
-      previous = sample.time;
+    for (const interval of intervals) {
+      const value = valueOf(interval);
+      if (value === null) continue;
+      const point = `${100 - ((end - endOf(interval)) / windowMs) * 100} ${100 - (value / top) * 100}`;
+      // The line is interrupted where an interval is missing. A lone point is drawn as a dot.
+      path += endOf(interval) - previous > intervalMs ? `M${point}h0` : `L${point}`;
+      previous = endOf(interval);
     }
-    const now = latest && !cluster.isStale ? latest[kind][measure] : null;
-    const label = kind === "reads" ? "Reads " : "Writes ";
+    const now = latest && !cluster.isStale ? valueOf(latest) : null;
     return {
-      line: svg("path", { class: kind, d: path }),
-      legend: h("span", { class: kind }, label, h("strong", {}, now === null ? "–" : rounded(now) + unit)),
+      line: svg("path", { class: name, d: path }),
+      legend: h("span", { class: name }, `${label} `, h("strong", {}, now === null ? "–" : rounded(now) + unit)),
     };
   });
-  const period = cluster.isStale ? [cluster.time - WINDOW_MS, cluster.time].map(clock) : ["2 min ago", "now"];
+  const period = [end - windowMs, end - windowMs / 2, end].map(clock);
   return h(
     "div",
     { class: "chart" },

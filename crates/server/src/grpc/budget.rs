@@ -8,6 +8,7 @@ use crate::telemetry::activity::{self, Activity};
 use crate::telemetry::metrics::Traffic;
 use parking_lot::RwLock;
 use quorate_node::budget::{Budget, Use};
+use quorate_node::journal::{CallCounts, TrafficSample};
 use quorate_node::{DEFAULT_KEYSPACE, KeyspaceError, Node};
 use quorate_proto::quorate_v1::TopResponse;
 use std::collections::BTreeMap;
@@ -32,6 +33,8 @@ pub struct KeyspaceBudget {
     pub traffic: Traffic,
     /// The sources of the calls that this member has served recently.
     pub activity: Activity,
+    /// How the calls of the clients that dialed this member have ended, since the last sample.
+    pub call_counts: CallCounts,
 }
 
 impl Deref for KeyspaceBudget {
@@ -53,6 +56,7 @@ impl KeyspaceBudget {
             passwords: self.passwords.share(keyspace),
             traffic: Traffic::default(),
             activity: Activity::default(),
+            call_counts: CallCounts::default(),
         })
     }
 }
@@ -82,6 +86,7 @@ impl Budgets {
             passwords,
             traffic: Traffic::default(),
             activity: Activity::default(),
+            call_counts: CallCounts::default(),
         });
         Self { node, default: total.share(DEFAULT_KEYSPACE), total, named: RwLock::default() }
     }
@@ -111,6 +116,14 @@ impl Budgets {
             named.retain(|name, _| exists(name));
         }
         Some(Arc::clone(named.entry(keyspace.to_owned()).or_insert_with(|| self.total.share(keyspace))))
+    }
+
+    /// Ends a sample. Returns the keyspaces that had calls, of which the default one can appear twice.
+    pub fn take_call_counts(&self) -> Vec<(String, TrafficSample)> {
+        let named = self.named.read();
+        let default = [(DEFAULT_KEYSPACE, &self.total), (DEFAULT_KEYSPACE, &self.default)];
+        let budgets = named.iter().map(|(name, budget)| (name.as_str(), budget)).chain(default);
+        budgets.filter_map(|(name, budget)| budget.call_counts.take().map(|sample| (name.to_owned(), sample))).collect()
     }
 
     /// This member's recent load in a named keyspace, or in all keyspaces if `keyspace` is the default.

@@ -17,6 +17,7 @@ mod layer;
 mod leader_id;
 mod member_urls;
 mod message;
+mod outcome;
 pub mod relay;
 pub mod report;
 mod request_keys;
@@ -38,11 +39,12 @@ pub use admission::{blame_lost_leader, take_slot};
 pub use anonymous::{Seat, is_anonymous};
 pub use budget::KeyspaceBudget;
 use call::{Call, UnaryCall};
-use futures::{FutureExt, StreamExt};
+use futures::StreamExt;
 use http::{HeaderMap, HeaderValue, Request, Response};
 pub use message::{
     Encoding, MessageReader, PREFIX_BYTES, Source, decode, encode, prefix, read_timeout_error, split_messages,
 };
+use outcome::Outcome;
 use quorate_node::DEFAULT_KEYSPACE;
 use quorate_node::budget::{Charge, Use};
 use quorate_node::serving::{Attempt, Route};
@@ -75,14 +77,18 @@ type BoxedRequest = Box<Request<Source>>;
 /// Serves one gRPC request.
 pub fn serve(shared: Arc<SharedState>, request: Request<Source>) -> impl Future<Output = Response<Body>> {
     let selection = request.headers().get(KEYSPACE_HEADER).cloned();
-    serve_boxed(shared, Box::new(request)).map(|mut response| {
+    let request = Box::new(request);
+    async move {
+        let mut outcome = Outcome::default();
+        let mut response = serve_boxed(shared, request, &mut outcome).await;
+        outcome.count(response.headers());
         // Tells the client that this server has not ignored the metadata.
         response.headers_mut().extend(selection.map(|name| (KEYSPACE_HEADER, name)));
         response
-    })
+    }
 }
 
-async fn serve_boxed(shared: Arc<SharedState>, mut request: BoxedRequest) -> Response<Body> {
+async fn serve_boxed(shared: Arc<SharedState>, mut request: BoxedRequest, counted: &mut Outcome) -> Response<Body> {
     let parsed = method_of(&request).and_then(|method| Ok((method, routing::origin(&shared, &mut request)?)));
     let (method, mut origin) = match parsed {
         Ok(parsed) => parsed,
@@ -90,6 +96,9 @@ async fn serve_boxed(shared: Arc<SharedState>, mut request: BoxedRequest) -> Res
     };
     let keyspace = origin.as_ref().map_or(DEFAULT_KEYSPACE, |origin| &origin.keyspace);
     let mut budget = shared.budgets.of(keyspace);
+    if origin.as_ref().is_none_or(|origin| origin.hop.is_none()) {
+        counted.expect(&budget, method);
+    }
     let has_room = admission::check_not_overloaded(&budget, method, &request);
     let mut slot = match has_room.and_then(|()| take_slot(&budget, method, request.extensions())) {
         Ok(slot) => Some(slot),

@@ -35,7 +35,7 @@ pub fn redact(ctx: &RequestContext, mut report: pb::MemberReportResponse) -> pb:
 }
 
 /// The root of a named keyspace counts only while the default keyspace is open to every client.
-fn is_cluster_admin(ctx: &RequestContext) -> bool {
+pub fn is_cluster_admin(ctx: &RequestContext) -> bool {
     let is_default = ctx.node.keyspace_name() == DEFAULT_KEYSPACE;
     let is_root = Rule::Root.check(&ctx.system.auth(), ctx.node.caller()).is_ok();
     !ctx.is_tenant() && is_root && (is_default || !ctx.shared().system.auth().enabled())

@@ -45,6 +45,7 @@ impl Method {
             Self::LeaseGrant | Self::RevisionAt | Self::SignOut => Rule::User,
             Self::MemberList | Self::Status | Self::ClusterHealth | Self::MaintenanceProgress => Rule::User,
             Self::MemberZone | Self::MemberReport | Self::ClusterOverview => Rule::User,
+            Self::Events | Self::Traffic => Rule::User,
             Self::Alarm => Rule::RootToChange,
             Self::UserGet | Self::RoleGet => Rule::Own,
             Self::Compact | Self::Defragment | Self::Hash | Self::HashKv | Self::Snapshot => Rule::Root,
@@ -78,7 +79,7 @@ impl Method {
             Self::Status | Self::MemberList | Self::Alarm | Self::Hash | Self::HashKv => Some(Confirmation::IfStale),
             Self::ClusterHealth | Self::ClusterOverview | Self::MaintenanceProgress => Some(Confirmation::IfStale),
             Self::MemberZone | Self::MemberReport | Self::Top => Some(Confirmation::IfStale),
-            Self::KeyspaceList | Self::TrashList => Some(Confirmation::IfStale),
+            Self::KeyspaceList | Self::TrashList | Self::Events | Self::Traffic => Some(Confirmation::IfStale),
             // These are open to every client.
             Self::Authenticate | Self::AuthStatus | Self::HealthCheck | Self::HealthWatch => None,
             Self::Reflection | Self::ReflectionAlpha => None,
@@ -104,7 +105,7 @@ impl Method {
 
     /// Whether any user may call the method, but it tells root more.
     pub const fn reveals_more_to_root(self) -> bool {
-        matches!(self, Self::MemberReport | Self::ClusterOverview)
+        matches!(self, Self::MemberReport | Self::ClusterOverview | Self::Events)
     }
 }
 

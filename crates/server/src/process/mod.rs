@@ -17,6 +17,7 @@ mod owner;
 pub mod panics;
 mod runtime;
 mod server;
+mod traffic_watch;
 mod tunnel_listener;
 mod url_publisher;
 

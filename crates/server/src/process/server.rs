@@ -12,6 +12,7 @@ use crate::process::acceptor::Acceptor;
 use crate::process::keyspace_tasks::KeyspaceTasks;
 use crate::process::leader_watch::LeaderWatch;
 use crate::process::memory_watch::{MemoryWatch, Purge};
+use crate::process::traffic_watch::TrafficWatch;
 use crate::process::url_publisher::UrlPublisher;
 use crate::request::connection::Scope;
 use crate::request::readiness::{Readiness, until_waiting_for_peers};
@@ -309,6 +310,7 @@ impl Server {
         let keyspace_tasks = TaskTracker::new();
         let drained = CancellationToken::new();
         tasks.spawn(leader_watch.run(stopping.clone()));
+        tasks.spawn(stopping.clone().run_until_cancelled_owned(TrafficWatch::new(Arc::clone(&shared)).run()));
         tasks.spawn(UrlPublisher { node: node.clone(), urls: KeyspaceUrls::new(&config) }.run(stopping.clone()));
         let keyspaces = KeyspaceTasks::new(Arc::clone(&shared), options, keyspace_tasks.clone());
         keyspace_tasks.spawn(keyspaces.run(drained.clone()));

@@ -88,9 +88,9 @@ impl Namespace {
             | UserList | UserDelete | UserChangePassword | UserGrantRole | UserRevokeRole | RoleAdd | RoleGet
             | RoleList | RoleDelete | RoleGrantPermission | RoleRevokePermission | HealthCheck | HealthWatch
             | Reflection | ReflectionAlpha | ClusterHealth | MaintenanceProgress | MemberZone | MemberReport
-            | ClusterOverview | KeyspaceCreate | KeyspaceRestore | KeyspaceUpdate | KeyspaceDelete | KeyspaceList
-            | MemberDrain | RevisionAt | KeyspaceRecover | ScaleDown | Recover | TrashList | TrashRestore
-            | TrashPurge | KeyspaceUndelete | SignOut => {
+            | Events | Traffic | ClusterOverview | KeyspaceCreate | KeyspaceRestore | KeyspaceUpdate
+            | KeyspaceDelete | KeyspaceList | MemberDrain | RevisionAt | KeyspaceRecover | ScaleDown | Recover
+            | TrashList | TrashRestore | TrashPurge | KeyspaceUndelete | SignOut => {
                 return None;
             }
         })

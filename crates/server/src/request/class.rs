@@ -80,6 +80,7 @@ impl Method {
             Self::RoleAdd | Self::RoleGet | Self::RoleList | Self::RoleDelete => Class::Administration,
             Self::RoleGrantPermission | Self::RoleRevokePermission => Class::Administration,
             Self::ClusterHealth | Self::ClusterOverview | Self::MaintenanceProgress => Class::Administration,
+            Self::Events | Self::Traffic => Class::Administration,
             Self::MemberZone | Self::MemberReport | Self::Top => Class::Administration,
             Self::KeyspaceCreate | Self::KeyspaceUpdate | Self::KeyspaceDelete => Class::Administration,
             Self::KeyspaceRestore | Self::KeyspaceList | Self::KeyspaceRecover => Class::Administration,

@@ -120,6 +120,8 @@ methods! {
     MemberReport Unary "/quorate.v1.Diagnostics/MemberReport";
     ClusterOverview Unary "/quorate.v1.Overview/ClusterOverview";
     Top Unary "/quorate.v1.Activity/Top";
+    Events Unary "/quorate.v1.Recent/Events";
+    Traffic Unary "/quorate.v1.Recent/Traffic";
     SignOut Unary "/quorate.v1.Session/SignOut";
     List Unary "/quorate.v1.Browse/List";
     History Unary "/quorate.v1.Browse/History";
@@ -244,6 +246,8 @@ impl Method {
                 | Self::ClusterHealth
                 | Self::MemberReport
                 | Self::ClusterOverview
+                | Self::Events
+                | Self::Traffic
                 | Self::KeyspaceList
                 | Self::Recover
                 | Self::TrashList

@@ -15,6 +15,7 @@ pub(super) fn render(status: &Status) -> Value {
     document["context"] = json!(status.context);
     document["keyspace"] = json!(status.keyspace);
     document["auth_enabled"] = json!(status.is_auth_enabled);
+    document["since"] = status.since.to_json();
     document["keyspaces"] = status.keyspaces.iter().map(keyspace::to_json).collect();
     document["backup"] = match status.backup() {
         Backup::Unknown => json!({ "state": "unknown" }),

@@ -7,6 +7,8 @@ mod json;
 mod text;
 mod versions;
 
+pub(crate) use text::age;
+
 use std::time::Duration;
 
 use clap::Args;
@@ -17,6 +19,7 @@ use quorate_proto::etcdserverpb::AuthStatusRequest;
 use quorate_proto::quorate_v1::BackupReport;
 use tokio::time::Instant;
 
+use crate::commands::events::since::Since;
 use crate::context::{Context, EndpointSource};
 use crate::error::{CliError, Exit};
 use crate::output::print_line;
@@ -42,6 +45,7 @@ struct Status {
     keyspaces: Vec<KeyspaceStatus>,
     /// `None` without a quorum, and with etcd 3.4.
     is_auth_enabled: Option<bool>,
+    since: Since,
 }
 
 /// What is known about the continuous backup.
@@ -86,7 +90,7 @@ impl Status {
     async fn gather(context: &Context) -> Result<Self, CliError> {
         let endpoints = context.endpoints().await?;
         let mut status = match Client::connect(&endpoints, context.connect_options(&endpoints)?).await {
-            Ok(client) => Self::observe(&client).await?,
+            Ok(client) => Self::observe(&client).await?.with_since(&client).await,
             Err(error @ (Error::InvalidArgument(_) | Error::Rejected { .. })) => {
                 return Err(CliError::connection(&error));
             }
@@ -107,6 +111,7 @@ impl Status {
             assessment: evaluate(&observation, &Thresholds::default()),
             keyspaces: observation.keyspaces.iter().flatten().filter(|it| !it.is_redacted).cloned().collect(),
             is_auth_enabled: None,
+            since: Since::default(),
             observation,
         }
     }
@@ -119,6 +124,10 @@ impl Status {
         // This is a detail, so a user or a server that cannot provide it still gets the rest.
         let is_auth_enabled = client.auth().auth_status(AuthStatusRequest {}).await.ok().map(|reply| reply.enabled);
         Ok(Self { is_auth_enabled, ..Self::new(observation) })
+    }
+
+    async fn with_since(self, client: &Client) -> Self {
+        if self.observation.members.is_empty() { self } else { Self { since: Since::fetch(client).await, ..self } }
     }
 
     /// Whether every keyspace has a quorum and every member responds.

@@ -39,6 +39,9 @@ fn summary(status: &Status) -> Vec<String> {
     let quorum = if observation.quorum_error.is_some() { ", no quorum" } else { "" };
     let voters = format!("{} of {} voters up", values.voters_up, values.voters);
     lines.extend(field("Status:", &format!("{}, {voters}{quorum}", assessment.severity)));
+    for (index, sentence) in status.since.sentences().iter().enumerate() {
+        lines.extend(field(if index == 0 { "Since:" } else { "" }, sentence));
+    }
     lines.extend(super::versions::if_mixed(&observation.members).iter().flat_map(|text| field("Versions:", text)));
     lines.extend(field("Security:", &security(status)));
     lines.extend(field("Backup:", &backup(status)));
@@ -92,7 +95,7 @@ fn progress(lag_millis: u64) -> String {
     if lag_millis == 0 { "up to date".to_owned() } else { format!("{} behind", age(lag_millis.div_ceil(1000))) }
 }
 
-fn age(seconds: u64) -> String {
+pub(crate) fn age(seconds: u64) -> String {
     match seconds {
         0..120 => format!("{seconds}s"),
         120..7200 => format!("{}m", seconds / 60),

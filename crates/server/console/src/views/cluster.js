@@ -1,10 +1,12 @@
 // Members, health findings, backup, traffic and recent events.
 
 import { ago, selectedBackup } from "../backup.js";
-import { chart } from "../chart.js";
+import { errorChart, latencyChart, requestChart } from "../chart.js";
 import { badge, card, facts, h, heading, loading, notice, patch, table } from "../dom.js";
+import { eventList } from "../events.js";
 import { clock, count, hexId, size } from "../format.js";
 import { cluster, leaderOf, nameOf } from "../monitor.js";
+import { followRecentPast } from "../recent.js";
 import { proxySession } from "../session.js";
 
 const TONES = /** @type {const} */ ({ OK: "info", WARNING: "warning", CRITICAL: "bad" });
@@ -13,6 +15,7 @@ const TONES = /** @type {const} */ ({ OK: "info", WARNING: "warning", CRITICAL: 
 export async function clusterView(main, _, signal) {
   const render = () => patch(main, heading("Cluster"), h("div", {}, connection()), ...sections());
   cluster.updates.addEventListener("update", render, { signal });
+  followRecentPast(render, signal);
   render();
 }
 
@@ -37,7 +40,7 @@ export function connection() {
 const ifCurrent = (state) => (cluster.isStale ? badge("plain", "Unknown") : state);
 
 function sections() {
-  const { overview, samples } = cluster;
+  const { overview } = cluster;
   if (!overview) return [];
   const voters = overview.members.filter(({ health }) => !health.is_learner);
   const leader = leaderOf(overview);
@@ -55,9 +58,10 @@ function sections() {
       "div",
       { class: "columns" },
       card("Health check", h("div", {}, ifCurrent(findings(overview)))),
-      card("Events since this page opened", events()),
-      card("Requests per second", chart(samples, "perSecond", "/s")),
-      card("Latency, 99th percentile (ms)", chart(samples, "p99Ms", " ms")),
+      card("Recent events", eventList()),
+      card("Requests per second", requestChart()),
+      card("Latency, 99th percentile (ms)", latencyChart()),
+      card("Errors per second", errorChart()),
     ),
   ];
 }
@@ -127,11 +131,4 @@ function findings({ findings = [], summary }) {
   const items = findings.map(findingItem);
   const isHealthy = findings.every(({ severity }) => severity === "OK");
   return h("ul", { class: "items" }, isHealthy && h("li", {}, badge("good", "OK"), h("span", {}, summary)), ...items);
-}
-
-function events() {
-  const items = cluster.events.map(({ time, tone, text }) =>
-    h("li", {}, h("time", {}, clock(time)), h("span", { class: `dot ${tone}` }, text)),
-  );
-  return items.length > 0 ? h("ul", { class: "items" }, ...items) : h("p", { class: "muted" }, "None yet.");
 }

@@ -21,6 +21,7 @@ mod maintenance;
 pub(super) mod overview;
 mod past;
 mod range_stream;
+mod recent;
 mod recovery;
 mod reflection;
 mod snapshot;
@@ -175,6 +176,8 @@ fn start(call: Unary<'_>) -> Rpc<Pending<'_>> {
         Method::MoveLeader => call.run_etcd(maintenance::move_leader),
         Method::Downgrade => call.run_etcd(maintenance::downgrade),
         Method::ClusterOverview => call.run(overview::cluster_overview),
+        Method::Events => call.run(recent::events),
+        Method::Traffic => call.run(recent::traffic),
         Method::Recover => call.run(recovery::recover),
         Method::TrashList => call.run(recovery::trash_list),
         Method::KeyspaceUndelete => call.run(recovery::keyspace_undelete),

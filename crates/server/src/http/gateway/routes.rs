@@ -81,6 +81,8 @@ const ROUTES: &[(&str, &str)] = &[
     ("/quorate/changes", "/quorate.v1.ChangeLog/Changes"),
     ("/quorate/archive-read", "/quorate.v1.ChangeLog/ArchiveRead"),
     ("/quorate/top", "/quorate.v1.Activity/Top"),
+    ("/quorate/events", "/quorate.v1.Recent/Events"),
+    ("/quorate/traffic", "/quorate.v1.Recent/Traffic"),
     ("/quorate/sign-out", "/quorate.v1.Session/SignOut"),
     ("/quorate/overview", "/quorate.v1.Overview/ClusterOverview"),
     ("/quorate/keyspace/create", "/quorate.v1.Keyspaces/KeyspaceCreate"),

@@ -48,6 +48,8 @@ pub fn is_read_only(method: Method) -> bool {
         | Method::MemberReport
         | Method::ClusterOverview
         | Method::Top
+        | Method::Events
+        | Method::Traffic
         | Method::List
         | Method::History
         | Method::Diff
@@ -301,6 +303,8 @@ fn try_describe(method: Method, message: Bytes, line: &mut Line) -> Result<(), p
         | Method::MemberReport
         | Method::ClusterOverview
         | Method::Top
+        | Method::Events
+        | Method::Traffic
         | Method::TrashList
         | Method::RevisionAt
         | Method::SignOut
