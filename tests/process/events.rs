@@ -117,8 +117,8 @@ mod slow {
         cli.fails("lease grant 3600", "too many");
         cli.run("keyspace create shop --quota 1MiB");
         let options = ConnectOptions::new().timeout(WAIT_TIMEOUT).keyspace("shop");
-        let shop = Client::connect([&cli.endpoint], options).await.unwrap();
-        eventually("a full quota", async || shop.put("k", vec![7; 300_000], None).await.is_err()).await;
+        let shop = Client::connect([cli.endpoint.clone()], options).await.unwrap();
+        eventually("a full quota", async || shop.put("k", vec![7_u8; 300_000], None).await.is_err()).await;
         let texts = [
             "m0 rejects calls because of --max-leases",
             "keyspace shop: the keyspace is created",
