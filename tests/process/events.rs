@@ -5,7 +5,6 @@ use quorate_proto::quorate_v1::{TrafficInterval, TrafficRequest};
 use quorate_testkit::wait::{WAIT_TIMEOUT, accept_if, eventually};
 use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::quorate::Quorate;
-use serde_json::Value;
 
 use crate::keyspace_cli::Cli;
 
@@ -88,6 +87,7 @@ mod slow {
         let removed = format!("member m{leader} is removed");
         let is_closed = |story: &String| story.contains(&removed) && !story.contains("ONGOING");
         eventually("the removal", async || accept_if(cli.run("events"), is_closed)).await;
+        assert!(!cli.run("events").contains("is added"), "the founders were not added");
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -98,16 +98,24 @@ mod slow {
         let client = Client::connect([cluster.endpoint(0)], options).await.unwrap();
         cluster.kill9(1);
         cluster.kill9(2);
+        // A command first tries to log in for as long as its dial timeout, which `Cli` makes long.
+        let run = |user: &str, line: &str| {
+            let options = ["--endpoints", &cli.endpoint, "--user", user];
+            let output = cli.quorate.command().args(options).args(line.split(' ')).output().unwrap();
+            String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+        };
+        let wait_for = async |user: &str, line: &str, texts: &[&str]| {
+            let has_all = |output: &String| texts.iter().all(|text| output.contains(text));
+            eventually(&format!("{texts:?}"), async || accept_if(run(user, line), has_all)).await;
+        };
         let lost = "no leader with a quorum, so writes and linearizable reads fail (seen by m0; ONGOING)";
-        wait_for_story(&cli, "--user app:pw events", &[lost, "m1 does not respond", "m2 does not respond"]).await;
-        cli.fails("--user app:wrong events", "invalid user ID or password");
+        wait_for("app:pw", "events", &[lost, "m1 does not respond", "m2 does not respond"]).await;
+        wait_for("app:wrong", "events", &["invalid user ID or password"]).await;
 
         client.with_timeout(Duration::from_secs(2)).put("k", "v", None).await.unwrap_err();
-        wait_for_story(&cli, "--user app:pw events", &["calls to m0 fail or time out"]).await;
+        wait_for("app:pw", "events", &["calls to m0 fail or time out"]).await;
         eventually("the error in the graph", async || total(&client, |interval| interval.failed).await > 0).await;
-
-        let status: Value = serde_json::from_str(&cli.partly_fails("--user app:pw status -w json", "")).unwrap();
-        assert_eq!(status["since"][0]["kind"], "quorum", "{status}");
+        wait_for("app:pw", "status", &["Since:", "ago), no leader with a quorum"]).await;
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -93,7 +93,7 @@ impl EventLog {
 
     /// Closes problems without an end, because their member or replica is gone.
     pub fn abandon(&mut self, is_gone: impl Fn(&Source) -> bool) {
-        let gone: Vec<Source> = self.ongoing.keys().copied().filter(|source| is_gone(source)).collect();
+        let gone: Vec<Source> = self.ongoing.keys().copied().filter(is_gone).collect();
         for source in gone {
             for Ongoing { start, .. } in self.ongoing.remove(&source).unwrap_or_default() {
                 self.store(source, start);

@@ -21,7 +21,7 @@ pub(super) struct ReplicaWatch {
     leadership: Option<(Term, MemberId)>,
     without_leader: Absence,
     out_of_service: Absence,
-    membership_index: Option<u64>,
+    membership_index: u64,
     members: Learners,
     timeline: u64,
     /// Until then, the replica applies changes from before its start.
@@ -79,7 +79,8 @@ impl ReplicaWatch {
 
     fn observe_membership(&mut self, group: &Group) {
         let index = *group.state.watch_membership().borrow();
-        if self.membership_index.replace(index) == Some(index) {
+        // The first membership has index 0, like none at all.
+        if std::mem::replace(&mut self.membership_index, index) == index && !self.members.is_empty() {
             return;
         }
         let timeline = std::mem::replace(&mut self.timeline, group.history_id());
@@ -89,7 +90,7 @@ impl ReplicaWatch {
         }
         let Ok(members) = membership::members(group) else { return };
         let before = std::mem::replace(&mut self.members, members.iter().map(|it| (it.id, it.is_learner)).collect());
-        if self.had_caught_up && group.role().is_leader {
+        if self.had_caught_up && !before.is_empty() && group.role().is_leader {
             record_changes(group, &before, &self.members);
         }
     }
