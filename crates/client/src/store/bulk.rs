@@ -40,12 +40,15 @@ pub(super) async fn get(store: &AnyStore, keys: &[Vec<u8>]) -> Result<Vec<Option
     Ok(found)
 }
 
-/// Reads at `revision`, or with 0 at the latest one. Returns the revision too.
+/// A revision, and the entry that each key had then.
+type Entries = (i64, Vec<Option<KeyValue>>);
+
+/// Reads at `revision`, or with 0 at the latest one.
 fn read<'a>(
     store: &'a AnyStore,
     keys: &'a [Vec<u8>],
     revision: i64,
-) -> BoxFuture<'a, Result<(i64, Vec<Option<KeyValue>>), Error>> {
+) -> BoxFuture<'a, Result<Entries, Error>> {
     let gets = keys.iter().map(|key| Op::get(key.clone(), GetOptions::new().revision(revision)));
     let txn = Txn::new().then(gets);
     Box::pin(async move {

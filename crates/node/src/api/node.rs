@@ -189,6 +189,7 @@ impl Node {
 
     /// The budget of the whole member.
     #[doc(hidden)]
+    #[expect(clippy::misnamed_getters, reason = "the replica's own budget is only its keyspace's share")]
     pub fn budget(&self) -> &crate::budget::Budget {
         &self.default.replica.resources.member_budget
     }

@@ -388,6 +388,7 @@ impl Installer {
 }
 
 /// Frees the index of `old`, and then loads that of `new`.
+#[allow(clippy::disallowed_methods, reason = "the wait only lowers the peak of memory, and changes no result")]
 fn load_in_place_of(old: Arc<Generation>, new: &Generation, state: &GroupState) -> Result<()> {
     for _ in (0..VIEWS_WAIT_MILLIS_MAX).take_while(|_| Arc::strong_count(&old) > 1) {
         std::thread::sleep(Duration::from_millis(1));
