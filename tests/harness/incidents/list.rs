@@ -108,41 +108,44 @@ impl Incident {
 pub const INCIDENTS: &[Incident] = &[
     incident!(nothing, "Nothing happens").sick(),
     incident!(leader_killed = kill(Leader), "The leader is killed").reported_as("is down").in_summary(),
-    incident!(leader_cut_off = cut_off(Leader), "The leader loses its peers").reported_as("").in_summary(),
+    incident!(leader_cut_off = cut_off(Leader), "The leader loses its peers").reported_as("no leader").in_summary(),
     incident!(leader_small_mtu = drop_large_packets(Leader), "The leader's path drops large packets")
         .reported_as("large packets").in_summary(),
-    incident!(leader_port_blocked = block_peer_port(Leader), "The leader's peer port is blocked").reported_as("").sick(),
+    incident!(leader_port_blocked = block_peer_port(Leader), "The leader's peer port is blocked")
+        .reported_as("no leader").sick(),
     incident!(leader_lossy = lose_packets(Leader), "The leader loses a fifth of its packets")
         .reported_as("loses packets").sick(),
     incident!(leader_distant = move_away(Leader), "The leader is suddenly 200 ms away")
         .with(Equipment::Relays).reported_as("much slower").sick(),
     incident!(leader_slow_disk = slow_syncs(Leader), "The leader's fsyncs take 3 s").reported_as("fsync").in_summary(),
     incident!(leader_only_disk_hangs = hang_disk(Leader), "The leader's only disk hangs")
-        .with(Equipment::Disks).reported_as("").sick(),
+        .with(Equipment::Disks).reported_as("disk").sick(),
     incident!(leader_disk_hangs = hang_busy_disk(Leader), "The leader's data disk hangs")
-        .with(Equipment::DataDisks).reported_as("").sick(),
+        .with(Equipment::DataDisks).reported_as("disk").sick(),
     incident!(leader_full = fill_disk(Leader), "The leader's disk is full").with(Equipment::Disks).reported_as("disk"),
     incident!(leader_frozen = freeze(Leader), "The leader freezes").reported_as("is down").sick(),
     incident!(follower_killed = kill(Follower), "A follower is killed").reported_as("is down"),
-    incident!(follower_cut_off = cut_off(Follower), "A follower loses its peers").reported_as("").in_summary(),
+    incident!(follower_cut_off = cut_off(Follower), "A follower loses its peers").reported_as("no leader").in_summary(),
     incident!(follower_mute = drop_sent_packets(Follower), "A follower hears its peers, but cannot answer")
-        .reported_as("").sick(),
+        .reported_as("no leader").sick(),
     incident!(follower_deaf = drop_received_packets(Follower), "A follower reaches its peers, but hears nothing")
-        .reported_as("").sick(),
-    incident!(link_cut = cut_link_to_leader(Follower), "A follower loses its link to the leader").reported_as("").sick(),
+        .reported_as("no leader").sick(),
+    incident!(link_cut = cut_link_to_leader(Follower), "A follower loses its link to the leader")
+        .reported_as("no leader").sick(),
     incident!(follower_small_mtu = drop_large_packets(Follower), "A follower's path drops large packets")
         .reported_as("large packets").sick(),
     incident!(follower_port_blocked = block_peer_port(Follower), "A follower's peer port is blocked")
-        .reported_as("").sick(),
+        .reported_as("no leader").sick(),
     incident!(short_outages = interrupt_links(Follower), "A follower's links are down for 2.5 s, three times").sick(),
     incident!(follower_slow_disk = slow_syncs(Follower), "A follower's fsyncs take 3 s").reported_as("fsync").sick(),
-    incident!(follower_full = fill_disk(Follower), "A follower's disk is full").with(Equipment::Disks).reported_as("disk"),
+    incident!(follower_full = fill_disk(Follower), "A follower's disk is full")
+        .with(Equipment::Disks).reported_as("disk"),
     incident!(follower_frozen = freeze(Follower), "A follower freezes").reported_as("is down").in_summary(),
     incident!(frozen_behind_proxy = freeze(Follower), "A follower freezes behind `grpc-proxy`")
         .with(Equipment::GrpcProxy).reported_as("is down").sick(),
     incident!(frozen_behind_gateway = freeze(Follower), "A follower freezes behind `gateway`")
         .with(Equipment::Gateway).reported_as("is down").sick(),
-    incident!(restart_cut_off = restart_cut_off(Follower), "A follower restarts without its peers").reported_as(""),
+    incident!(restart_cut_off = restart_cut_off(Follower), "A follower restarts without its peers"),
     incident!(watches_resume, "A follower is killed after 10,000 pods were written"),
     incident!(rolling_restart, "A rolling restart"),
     incident!(standby, "A rolling restart beside a standby").with(Equipment::Autopilot),
