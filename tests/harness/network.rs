@@ -243,8 +243,8 @@ impl Namespaces {
         self.nft(member, "delete table inet wall")
     }
 
-    /// Drops the packets between a member and its peers that match `condition`, in both directions. That is in nftables'
-    /// syntax, such as `meta length > 1400`.
+    /// Drops the packets between a member and its peers that match `condition`, in both directions. That is in
+    /// nftables' syntax, such as `meta length > 1400`.
     ///
     /// # Errors
     /// When the system command fails.

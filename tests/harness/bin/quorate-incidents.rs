@@ -28,7 +28,7 @@ struct Args {
     /// Run only the incidents in which one member is sick.
     #[arg(long)]
     sick_member: bool,
-    /// Turn on mutual TLS and authentication. This runs only the incidents of --sick-member, and keeps its results apart.
+    /// Turn on mutual TLS and authentication. This implies --sick-member, and keeps its results apart.
     #[arg(long, conflicts_with = "publish")]
     secure: bool,
     /// Comma-separated applications to run. Default: all.

@@ -1,8 +1,8 @@
 //! The steady calls of an application: how many fail, how long they take, and whether they are linearizable.
 //!
 //! The Go and the Rust client start 20 calls a second, whether or not the earlier ones have returned. Even calls put a
-//! new key, whose value is the key, a space and random bytes. Odd calls get the key that was acknowledged last. Each call
-//! is logged when it starts and again when it ends, as `call` and a JSON object:
+//! new key, whose value is the key, a space and random bytes. Odd calls get the key that was acknowledged last. Each
+//! call is logged when it starts and again when it ends, as `call` and a JSON object:
 //!
 //! | Field | Meaning |
 //! |---|---|

@@ -102,7 +102,10 @@ impl Instance<'_> {
                 call["revision"] = revision.into();
                 if let Some(Seen { value, create_revision, mod_revision, version }) = found.map(calls::seen) {
                     call["seen"] = json!({
-                        "value": value, "create_revision": create_revision, "mod_revision": mod_revision, "version": version
+                        "value": value,
+                        "create_revision": create_revision,
+                        "mod_revision": mod_revision,
+                        "version": version,
                     });
                 }
             }
