@@ -16,9 +16,6 @@ const STILL_SLOW_FACTOR: u64 = 2;
 /// About how many tasks a probe and its response pass through. Each waits for a processor.
 const TASKS_PER_PROBE: u64 = 8;
 
-/// The same for a write to the WAL.
-const TASKS_PER_WRITE: u64 = 4;
-
 pub(super) struct Comparison<'a> {
     pub me: MemberId,
     pub voters: &'a BTreeSet<MemberId>,
@@ -35,8 +32,7 @@ impl Comparison<'_> {
                 && report.sync_micros.saturating_mul(SLOW_FACTOR) < own_micros
         };
         let faster = self.other_voters().filter_map(|voter| self.reports.get(&voter)).filter(is_much_faster);
-        let scheduling = self.reports.get(&self.me).map_or(0, |report| report.scheduling_micros);
-        own_micros > FLOOR_MICROS.max(scheduling.saturating_mul(TASKS_PER_WRITE)) && faster.count() >= self.majority()
+        own_micros > FLOOR_MICROS && faster.count() >= self.majority()
     }
 
     /// Whether this member lacks working links to a majority, while a voter that it hears from has them without it.

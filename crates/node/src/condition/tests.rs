@@ -149,7 +149,7 @@ fn a_disk_is_slow_only_beside_a_much_faster_majority() {
         ("below the floor", three(), 40, false),
         ("another is nearly as slow", three().member(2, slow), 300, false),
         ("two of five are slow", Reports::healthy(5).member(2, slow), 300, true),
-        ("starved", three().member(1, |it| it.scheduling_micros = 100 * MS), 300, false),
+        ("it also delays its tasks", three().member(1, |it| it.scheduling_micros = 100 * MS), 300, true),
         ("another is down", three().down(3), 300, false),
         ("another is idle", three().member(2, |it| it.sync_age_micros = 5000 * MS), 300, false),
         ("idle since the write that hangs", three().member(2, |it| it.sync_age_micros = 5000 * MS), 5000, true),

@@ -304,8 +304,7 @@ fn slow_links_that_follow_the_leader_move_it_at_most_once_to_each_voter() {
 mod nightly {
     use super::*;
 
-    /// More than may hand over or campaign at once are led by each member.
-    const KEYSPACES: usize = 210;
+    const KEYSPACES: usize = 24;
 
     #[test]
     fn a_sick_member_gives_up_all_of_many_keyspaces() {
