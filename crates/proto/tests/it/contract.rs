@@ -185,6 +185,10 @@ fn encode(contract: &Contract, name: &str, pick: usize, depth: usize) -> Vec<u8>
                     wire::block(n, &numbers, &mut out);
                     break; // Packed: all elements are in one block.
                 }
+                "uint32" if field.repeated => {
+                    wire::block(n, &[n as u8, 1], &mut out);
+                    break;
+                }
                 "bool" => wire::number(n, 1, &mut out),
                 "int64" => wire::number(n, -i64::from(n) as u64, &mut out),
                 "uint64" => wire::number(n, u64::MAX - u64::from(n), &mut out),
