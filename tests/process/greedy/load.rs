@@ -28,7 +28,7 @@ const DESCRIPTORS_RESERVED: u64 = 1_000;
 const GRPC_CONNECTIONS: usize = 16;
 /// The connections of each habit when several clients run, for each [`COUNTS_MIB`]. With more, the first habits would take
 /// all of a keyspace's connections, and the others would test nothing.
-const SHARED_CONNECTIONS: usize = 4;
+const SHARED_CONNECTIONS: usize = 2;
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(200);
 
 /// What happened to one connection or call.

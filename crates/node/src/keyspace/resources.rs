@@ -3,7 +3,7 @@
 use super::long_read::{self, ReadPermit};
 use super::maintenance::FlushTurns;
 use super::proposal_charge;
-use crate::common::budget::{Budget, Use};
+use crate::common::budget::{Budget, Use, usable_bytes};
 use crate::common::config::Config;
 use crate::common::error::Error;
 use crate::common::fair_share::Share;
@@ -31,7 +31,7 @@ impl Resources {
     /// Creates the member's resources, for the default keyspace.
     pub fn new(config: &Config, keyspace: &str) -> Self {
         let state_bytes_max = if config.quota_bytes < 0 { u64::MAX } else { config.index_bytes_max };
-        let budget = Budget::new(config.options.memory_bytes)
+        let budget = Budget::new(config.options.memory_bytes.map(usable_bytes))
             .with_cap(Use::State, state_bytes_max.try_into().unwrap_or(usize::MAX))
             .with_cap(Use::Points, POINTS_MAX)
             .with_cap(Use::Scans, config.heavy_max)

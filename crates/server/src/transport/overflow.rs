@@ -7,15 +7,30 @@
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 /// The requests of a batch that stay on the connection's task, and the size of each further group.
 pub(super) const GROUP_REQUESTS: usize = 32;
 
+/// The groups of all connections that no thread has begun. Their requests have not been charged yet.
+static QUEUED_GROUPS: AtomicUsize = AtomicUsize::new(0);
+/// With more for each thread, no core is idle, and a connection handles its requests itself.
+const QUEUED_GROUPS_PER_THREAD_MAX: usize = 4;
+
+/// Counts a group in [`QUEUED_GROUPS`] until it is dropped.
+struct Queued;
+
+impl Drop for Queued {
+    fn drop(&mut self) {
+        QUEUED_GROUPS.fetch_sub(1, Relaxed);
+    }
+}
+
 /// Assigns the requests of one connection to tasks.
 pub(super) struct Overflow {
-    has_several_threads: bool,
+    threads: usize,
     /// The number of requests in the current batch.
     requests: usize,
     group: Vec<BoxFuture<'static, ()>>,
@@ -23,13 +38,15 @@ pub(super) struct Overflow {
 
 impl Overflow {
     pub fn new() -> Self {
-        Self { has_several_threads: Handle::current().metrics().num_workers() > 1, requests: 0, group: Vec::new() }
+        Self { threads: Handle::current().metrics().num_workers(), requests: 0, group: Vec::new() }
     }
 
     /// Counts a request, and returns whether it should go to [`spawn`](Self::spawn).
     pub fn is_excess(&mut self) -> bool {
         self.requests += 1;
-        self.has_several_threads && self.requests > GROUP_REQUESTS
+        self.threads > 1
+            && self.requests > GROUP_REQUESTS
+            && QUEUED_GROUPS.load(Relaxed) < self.threads * QUEUED_GROUPS_PER_THREAD_MAX
     }
 
     /// Runs `request` on another task, by the end of the batch. Dropping the receiver cancels it.
@@ -56,6 +73,12 @@ impl Overflow {
     }
 
     fn spawn_group(&mut self) {
-        tokio::spawn(FuturesUnordered::from_iter(std::mem::take(&mut self.group)).collect::<()>());
+        let group = FuturesUnordered::from_iter(std::mem::take(&mut self.group));
+        QUEUED_GROUPS.fetch_add(1, Relaxed);
+        let queued = Queued;
+        tokio::spawn(async move {
+            drop(queued);
+            group.collect::<()>().await;
+        });
     }
 }

@@ -127,7 +127,8 @@ impl Ledger {
             Refused::UnlessAlone => !is_alone || self.is_short,
             Refused::Always => true,
         };
-        let spare_bytes = if is_sparing { self.pool(rule.pool).1 / 8 } else { 0 };
+        let spare_divisor = if self.is_tight { 2 } else { 8 };
+        let spare_bytes = if is_sparing { self.pool(rule.pool).1 / spare_divisor } else { 0 };
         // A member that is full of data can stay tight for good, so one job and one watcher's catch-up must still run.
         let is_due = is_alone && self.is_tight && !self.is_short && matches!(purpose, Use::Jobs | Use::WatchBacklog);
         if needs_memory

@@ -22,6 +22,13 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use tokio::sync::oneshot;
 
+/// The part of a member's memory that its budget is sized from. The rest is for what takes as much on a small member as
+/// on a large one: the program, its threads, a password check, and the allocator's free pages.
+pub fn usable_bytes(memory_bytes: u64) -> u64 {
+    const FIXED_BYTES: u64 = 56 << 20;
+    memory_bytes - FIXED_BYTES.min(memory_bytes / 2)
+}
+
 /// Why a charge was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shortage {
@@ -158,7 +165,7 @@ impl Budget {
     }
 
     /// Reports whether the process's real usage is high. Meanwhile, work gets only half of its part, because it takes
-    /// more memory than it is charged: messages are copied while they are encoded.
+    /// more memory than it is charged: messages are copied while they are encoded. Sparing charges get half of theirs.
     pub fn set_tight(&self, is_tight: bool) {
         let mut state = self.lock();
         state.ledger.is_tight = is_tight;

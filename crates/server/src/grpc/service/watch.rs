@@ -25,6 +25,10 @@ use tonic::{Code, Status};
 /// Messages that are ready are sent together up to this size.
 const BATCH_BYTES: usize = 32 << 10;
 
+/// A watcher is charged only once it exists, so the stream is not read while this many wait, or one with long keys.
+const PENDING_MAX: usize = 16;
+const PENDING_KEY_BYTES_MAX: usize = 1 << 10;
+
 /// Opens a stream of watchers.
 pub fn watch(session: Session) -> Body {
     let (control, stream) = session.ctx.keyspace().watch_stream();
@@ -86,7 +90,7 @@ impl ResponseStream for WatchResponses {
         }
         while out.messages == 0 {
             // Clients expect nothing between the fragments of a response, and a request can be denied at once.
-            let takes_requests = !self.requests_closed && !self.stream.details().is_fragment;
+            let takes_requests = !self.requests_closed && !self.stream.details().is_fragment && self.has_room();
             let Session { requests, ctx, end, .. } = &mut self.session;
             // Stop reading from a client that does not read its responses.
             let request = async {
@@ -119,6 +123,11 @@ impl ResponseStream for WatchResponses {
 }
 
 impl WatchResponses {
+    fn has_room(&self) -> bool {
+        let is_long = |pending: &Pending| matches!(pending, Pending::Submitted { range, .. } if range.bytes() > PENDING_KEY_BYTES_MAX);
+        self.creates.len() < PENDING_MAX && !self.creates.back().is_some_and(is_long)
+    }
+
     /// Clients resume a stream that ends as unavailable, so this first tells them where to.
     fn end_with(&mut self, failure: Status, out: &mut Outbox) -> Result<bool, Status> {
         if failure.code() == Code::Unavailable {

@@ -4,7 +4,7 @@
 use super::Limit;
 use super::account::{Account, CONNECTION_BYTES};
 use crate::request::class::Class;
-use quorate_node::budget::{Budget, Charge, Shortage, Use};
+use quorate_node::budget::{Budget, Charge, Shortage, Use, usable_bytes};
 use std::sync::Arc;
 use tonic::Status;
 
@@ -32,7 +32,8 @@ pub fn with_call_caps(budget: Budget, calls_max: usize, request_bytes_max: usize
 
 /// Lowers `--max-connections`, so that idle connections take at most an eighth of the memory.
 pub fn connections_max(configured: usize, memory_bytes: Option<u64>) -> usize {
-    let fitting = memory_bytes.and_then(|bytes| usize::try_from(bytes / 8 / CONNECTION_BYTES as u64).ok());
+    let fitting =
+        memory_bytes.and_then(|bytes| usize::try_from(usable_bytes(bytes) / 8 / CONNECTION_BYTES as u64).ok());
     configured.min(fitting.unwrap_or(usize::MAX))
 }
 
