@@ -29,6 +29,7 @@ use std::convert::Infallible;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -42,6 +43,8 @@ const CONNECTION_WINDOW_BYTES: u32 = 1 << 20;
 const RESERVED_REQUESTS: usize = 16_384;
 /// The lowest stream limit that RFC 9113 recommends.
 const ADVERTISED_STREAMS_MIN: u32 = 100;
+/// A request is charged only once it runs, so a connection accepts no more while this many have yet to begin.
+const UNSTARTED_MAX: usize = 96;
 /// The task of a stream that waits for its client, with a small response.
 const STALLED_STREAM_BYTES: usize = 8 << 10;
 /// A shorter wait is ordinary flow control, during which little is [read ahead](ReadAhead).
@@ -110,6 +113,7 @@ async fn drive(
         streams_max: request_share(limits),
         account: Arc::clone(transport.account),
         executor: InlineExecutor::default(),
+        unstarted: AtomicUsize::new(0),
     });
     let mut requests = InlineTasks::new(streams.executor.clone());
     let mut pumps = FuturesUnordered::new();
@@ -122,7 +126,10 @@ async fn drive(
             is_stopping = true;
             connection.graceful_shutdown();
         }
-        while let Poll::Ready(accepted) = connection.poll_accept(context) {
+        let has_room = || streams.unstarted.load(Relaxed) < UNSTARTED_MAX;
+        while has_room()
+            && let Poll::Ready(accepted) = connection.poll_accept(context)
+        {
             let Some((request, sender)) = accepted.transpose().map_err(broken)? else { return Poll::Ready(Ok(())) };
             pumps.extend(streams.start(request, sender, &mut overflow, context));
         }
@@ -131,7 +138,9 @@ async fn drive(
             return Poll::Ready(Err(Error::Broken(error.into())));
         }
         while let Poll::Ready(Some(())) = pumps.poll_next_unpin(context) {}
-        if state.finish_batch(context) > 0 {
+        if !has_room() {
+            context.waker().wake_by_ref();
+        } else if state.finish_batch(context) > 0 {
             keepalive.record_activity();
         }
         buffered.resize(state.buffered_bytes());
@@ -146,6 +155,7 @@ struct Streams<H> {
     streams_max: usize,
     account: Arc<Account>,
     executor: InlineExecutor,
+    unstarted: AtomicUsize,
 }
 
 /// Where a request is handled.
@@ -189,7 +199,9 @@ impl<H: Handler> Streams<H> {
             Placement::Inline(Box::new(Request::from_parts(head, body)))
         };
         let streams = Arc::clone(self);
+        self.unstarted.fetch_add(1, Relaxed);
         self.executor.execute(async move {
+            streams.unstarted.fetch_sub(1, Relaxed);
             if let Err(error) = streams.respond(placement, is_head, sender, (permit, head_hold)).await {
                 tracing::trace!(%error, "stream ended early");
             }
