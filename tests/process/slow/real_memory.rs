@@ -28,7 +28,9 @@ async fn memory_that_nothing_counts_makes_a_member_short_until_it_is_freed() {
     let value = incompressible(VALUE_BYTES);
     assert!(!is_short(&monitor).await);
     for number in 0..MEMORY_BYTES / VALUE_BYTES {
-        client.put(&format!("key/{number}"), &value).await.expect("a put");
+        if let Err(failure) = client.put(&format!("key/{number}"), &value).await {
+            assert_eq!(failure.metadata().get("quorate-limit").expect("a limit"), "memory-mib");
+        }
         if is_short(&monitor).await {
             break;
         }

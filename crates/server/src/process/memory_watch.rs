@@ -5,6 +5,7 @@
 
 use parking_lot::Mutex;
 use quorate_node::Node;
+use quorate_node::budget::Use;
 use std::io;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -24,6 +25,9 @@ const TIGHT: Threshold = Threshold { percent: 80, free_bytes_min: 48 << 20 };
 const SHORT: Threshold = Threshold { percent: 88, free_bytes_min: 0 };
 /// A shortage lasts until the use is below this.
 const RELIEF: Threshold = Threshold { percent: 80, free_bytes_min: 0 };
+
+/// What a password check allocates at once. It is never refused, because the remedy for a shortage begins with a login.
+const PASSWORD_CHECK_BYTES: u64 = 19 << 20;
 
 /// The next sample comes before this rate of growth could reach [`SHRINK`].
 const GROWTH_BYTES_PER_MILLISECOND: u64 = 1 << 20;
@@ -103,9 +107,13 @@ impl Sampler {
     }
 }
 
-fn respond(node: &Node, usage: Usage) {
-    node.limit_record_cache(usage.cache_bytes_max(node.record_cache_bytes()));
+fn respond(node: &Node, mut usage: Usage) {
     let budget = node.budget();
+    // A check that waits must find room, also if this sample fell between two.
+    if budget.used(Use::PasswordChecks) > 1 {
+        usage.used_bytes += PASSWORD_CHECK_BYTES;
+    }
+    node.limit_record_cache(usage.cache_bytes_max(node.record_cache_bytes()));
     budget.set_tight(usage.exceeds(TIGHT));
     let was_short = budget.is_short();
     if usage.is_short(was_short) == was_short {

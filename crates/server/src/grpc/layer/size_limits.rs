@@ -12,6 +12,9 @@ use tokio::time::Instant;
 use tonic::Status;
 use tower::{ServiceExt, service_fn};
 
+/// A member that is short of memory rejects larger writes, because they would add to it before NOSPACE is raised.
+const SMALL_WRITE_BYTES_MAX: usize = 32 << 10;
+
 /// The result of executing a call once.
 enum Attempt {
     Responded(Bytes),
@@ -28,6 +31,10 @@ pub fn size_limits(inner: impl Handler<UnaryCall, Reply>) -> impl Handler<UnaryC
         let is_too_large = call.message.as_ref().is_ok_and(|bytes| bytes.len() > call.ctx.request_bytes_max);
         if call.method.is_proposed() && is_too_large {
             return Err(rejected(Rejection::RequestTooLarge));
+        }
+        let is_large = call.message.as_ref().is_ok_and(|bytes| bytes.len() > SMALL_WRITE_BYTES_MAX);
+        if is_large && call.method.is_proposed() && call.ctx.budget.is_short() {
+            return Err(Limit::Memory.rejection());
         }
         match attempt(&call, inner.oneshot(call.clone()).await)? {
             Attempt::Responded(frame) => Ok(frame),
