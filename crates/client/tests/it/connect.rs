@@ -204,5 +204,7 @@ async fn reads_fail_over_from_a_hung_server_before_their_deadline() {
     for _ in 0..6 {
         client.get(KEY, None).await.unwrap();
     }
-    assert!(started.elapsed() > Duration::from_secs(1), "no read went to the hung server");
+    let elapsed = started.elapsed();
+    assert!(elapsed > Duration::from_millis(500), "no read went to the hung server");
+    assert!(elapsed <= Duration::from_secs(1), "the hung server held the reads up for {elapsed:?}");
 }
