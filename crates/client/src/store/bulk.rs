@@ -44,11 +44,7 @@ pub(super) async fn get(store: &AnyStore, keys: &[Vec<u8>]) -> Result<Vec<Option
 type Entries = (i64, Vec<Option<KeyValue>>);
 
 /// Reads at `revision`, or with 0 at the latest one.
-fn read<'a>(
-    store: &'a AnyStore,
-    keys: &'a [Vec<u8>],
-    revision: i64,
-) -> BoxFuture<'a, Result<Entries, Error>> {
+fn read<'a>(store: &'a AnyStore, keys: &'a [Vec<u8>], revision: i64) -> BoxFuture<'a, Result<Entries, Error>> {
     let gets = keys.iter().map(|key| Op::get(key.clone(), GetOptions::new().revision(revision)));
     let txn = Txn::new().then(gets);
     Box::pin(async move {
