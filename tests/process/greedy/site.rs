@@ -27,7 +27,7 @@ pub const PASSWORD: &str = "password";
 pub const ROLE: &str = "role";
 
 const TENANT: &str = "tenant";
-/// The memory that the manual asks for with sled.
+/// sled exceeds its cache, so a smaller member cannot use it.
 const SLED_MIB_MIN: u32 = 512;
 
 /// Where the greedy clients connect.
