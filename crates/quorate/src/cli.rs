@@ -42,6 +42,7 @@ Exit codes:
   4    unsupported option value
   5    watch or snapshot interrupted
   6    `apply --check` found a difference
+  7    the condition of `put` or `del` does not hold
   128  missing, extra or malformed arguments";
 
 /// A replicated key-value database compatible with etcd's API.

@@ -29,6 +29,7 @@ const DEV_TOOLS: &[&str] = &[
     "benches/src/commands/backup.rs",
     "benches/src/commands/hour.rs",
     "benches/src/commands/space.rs",
+    "benches/src/commands/sweep.rs",
 ];
 
 /// xtask itself parses flags by comparing strings.

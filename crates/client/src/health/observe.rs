@@ -130,8 +130,12 @@ impl Client {
         }
         probes.extend(fallback_results.into_iter().flatten());
         let foreign_endpoints = remove_foreign(&mut probes);
-        // The leader's view is the most recent.
-        let Some(best) = probes.iter().max_by_key(|probe| (probe.is_leader(), probe.status.raft_applied_index)) else {
+        // The leader's view is the most recent. A member of a new cluster may not have known the members yet.
+        let informed = probes.iter().filter(|probe| !probe.members.is_empty());
+        let Some(best) = informed.max_by_key(|probe| (probe.is_leader(), probe.status.raft_applied_index)) else {
+            if !probes.is_empty() {
+                return Ok(Observation::unavailable(NOT_READY));
+            }
             if let Some((_, error)) = failures.iter().find(|(_, error)| matches!(error, Error::Rejected { .. })) {
                 return Err(error.clone());
             }

@@ -303,7 +303,7 @@ fn generated_own() -> BTreeMap<String, RoundTrip> {
             ClusterHealthRequest ClusterHealthResponse MemberHealth MaintenanceProgressRequest
             MaintenanceProgressResponse Work
             MemberZoneRequest MemberZoneResponse MemberReportRequest MemberReportResponse DiskUsage CertificateExpiry
-            BackupReport LatencyBucket
+            BackupReport LatencyBucket LimitUsage LimitOverview PeerUrlMismatch
             ListRequest ListResponse ListEntry HistoryRequest HistoryResponse DiffRequest DiffResponse KeyChange
             UsageRequest UsageResponse PrefixUsage PutWithTtlRequest PutWithTtlResponse
             RevisionAtRequest RevisionAtResponse ReplayProgress

@@ -99,7 +99,8 @@ fn state_and_a_shortage_leave_less_for_jobs() {
 fn a_tight_member_does_half_as_much_work_but_still_runs_a_large_job_alone() {
     let budget = small();
     budget.set_tight(true);
-    assert_eq!((fill(&budget, Use::Responses, MIB).len(), fill(&budget, Use::Watchers, MIB).len()), (18, 32));
+    assert_eq!(fill(&budget, Use::Responses, MIB).len(), 18);
+    assert_eq!(fill(&budget, Use::Watchers, MIB).len(), 32);
     assert_eq!(fill(&budget, Use::Jobs, 20 * MIB).len(), 1);
 }
 

@@ -5,6 +5,7 @@
 use super::absence::Absence;
 use crate::cluster::membership;
 use crate::common::error::Error;
+use crate::condition::Fault;
 use crate::journal::{Event, EventKind, Mention, Problem};
 use crate::keyspace::{Group, Stall};
 use crate::replica::Replica;
@@ -98,6 +99,10 @@ impl ReplicaWatch {
     fn lost_quorum(&mut self, replica: &Replica, has_leader: bool, interval: Duration) -> Option<Problem> {
         let is_joining = replica.kind().is_in_catalog() && self.leadership.is_none() && replica.group.role().is_learner;
         let length = self.without_leader.observe(has_leader, interval).filter(|_| !is_joining)?;
+        // The other voters then have a majority without this one, and its fault is the event.
+        if matches!(replica.group.condition().fault, Some(Fault::Disconnected | Fault::DropsLargePackets)) {
+            return None;
+        }
         let lost = Event::critical("no leader with a quorum, so writes and linearizable reads fail");
         Some(lost.age(length).until("there is a leader with a quorum again"))
     }
