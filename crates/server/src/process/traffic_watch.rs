@@ -78,12 +78,12 @@ impl TrafficWatch {
         let me = self.me;
         self.keyspaces.retain(|keyspace, episodes| {
             let failing = episodes.failures.observe(std::mem::take(&mut episodes.failed), || {
-                (format!("calls to {me} fail or time out"), format!("calls to {me} no longer fail"))
+                (format!("calls to {me} fail or time out"), format!("no call to {me} has failed lately"))
             });
             let rejecting = episodes.rejections.observe(std::mem::take(&mut episodes.rejected), || {
                 (
                     format!("calls to {me} are rejected at a limit or quota"),
-                    format!("calls to {me} are no longer rejected"),
+                    format!("no call to {me} has been rejected lately"),
                 )
             });
             let problems: Vec<Problem> = failing.into_iter().chain(rejecting).collect();
