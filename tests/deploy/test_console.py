@@ -536,7 +536,7 @@ def test_a_backup_is_up_to_date_only_if_no_finding_can_concern_it(page, daemons,
 
     page.route("**/quorate/overview", add_findings)
     visit(page, member, "backup/")
-    for severity, cause, keyspaces, default, shop in [
+    for severity, cause, names, default, shop in [
         ("WARNING", "backup_lag", [], "1 min 1 s behind", "Up to date"),
         ("CRITICAL", "backup_lag", ["a", "shop"], "Up to date", "behind"),
         ("WARNING", "of_a_later_version", [], "Needs attention", "Needs attention"),
@@ -544,7 +544,7 @@ def test_a_backup_is_up_to_date_only_if_no_finding_can_concern_it(page, daemons,
         ("WARNING", "of_a_later_version", ["a", "b"], "Up to date", "Up to date"),
         ("OK", "backup_unchecked", [], "Unknown", "Unknown"),
     ]:
-        finding = {"severity": severity, "check": "backup", "cause": cause, "keyspaces": keyspaces}
+        finding = {"severity": severity, "check": "backup", "cause": cause, "keyspaces": names}
         findings[:] = [{**finding, "message": "any wording", "remedy": "Wait"}]
         expect(fact(page, "State")).to_have_text(default)
         expect(page.locator("tbody tr", has=link(page, "shop"))).to_contain_text(shop)
@@ -577,6 +577,8 @@ def test_a_prefix_is_paged_counted_and_deleted_by_keyboard(page, member):
         expect(dialog).to_have_count(0)
         if (keys, confirm) == (150, True):
             expect(page.get_by_role("alert")).to_contain_text("nothing was deleted")
+            button(page, "Show more").click()
+            expect(page.locator("tbody tr")).to_have_count(151)
     expect(page.get_by_text("Deleted 151 keys.")).to_be_visible()
     assert member.cli("ls").stdout == "jobs0\n"
 
@@ -707,6 +709,7 @@ def test_the_selector_switches_keyspaces_and_never_falls_back(page, member):
 
     select_keyspace(page, "missing")
     expect(page.get_by_role("alert")).to_contain_text('"missing" does not exist')
+    expect(page.locator("#status")).to_have_text("No such keyspace")
     expect(link(page, "mode")).to_have_count(0)
     select_keyspace(page, "default")
     link(page, "mode").click()

@@ -18,6 +18,7 @@ from harness.console import (
     call,
     contents,
     enable_auth,
+    fact,
     get,
     link,
     put,
@@ -113,6 +114,8 @@ def test_undoing_a_deletion_brings_back_all_of_it_and_nothing_else(page, member)
 
     visit(page, member, "history/customers/2/050")
     link(page, "Undo this deletion").click()
+    expect(fact(page, "Skip")).to_have_text("1")
+    expect(page.locator(".card:has-text('1 key created again') a")).to_have_text(["customers/0/000"])
     revert(page, "499 keys")
     assert len(contents(member)) == len(newer) + 499 and newer.items() <= contents(member).items()
 

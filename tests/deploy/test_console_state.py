@@ -13,12 +13,14 @@ from harness.console import (
     CHROMIUM,
     FLAGS,
     b64,
+    button,
     call,
     enable_auth,
     fact,
     link,
     put,
     select_keyspace,
+    sign_in,
     start_ui,
     try_put,
     visit,
@@ -76,6 +78,28 @@ def test_the_header_claims_no_health_behind_the_sign_in_form(page, member):
     enable_auth(member)
     expect(page.get_by_label("Password")).to_be_visible()
     expect(page.locator("#status")).to_have_text("Unknown")
+
+
+def test_an_outage_is_over_when_the_member_has_restarted(page, member):
+    enable_auth(member)
+    visit(page, member, "new/app/k")
+    sign_in(page, "ann", "pw")
+    page.get_by_label("Value").fill("unsaved")
+    expect(page.locator("#status .badge")).to_have_text(re.compile("Healthy|Warning"))
+    member.members[0].kill()
+    button(page, "Create").click()
+    expect(page.get_by_role("alert")).to_contain_text("This member does not respond")
+    expect(page.locator("#status")).to_have_text("Disconnected")
+
+    # A token survives a restart if the member applies its log again.
+    page.evaluate("sessionStorage.token = 'expired.1'")
+    member.start(0)
+    member.wait_ready(0)
+    expect(page.get_by_label("Password")).to_be_visible()
+    expect(page.locator("#status")).to_have_text("Unknown")
+    sign_in(page, "ann", "pw")
+    expect(page.get_by_role("alert")).to_contain_text("an outage, which has ended. This attempt changed nothing.")
+    expect(page.get_by_label("Value")).to_have_value("unsaved")
 
 
 def test_a_deleted_keyspace_is_not_up_to_date(page, daemons, work):

@@ -52,7 +52,7 @@ def lose_reply(page, label):
     button(page, label).click()
     if label == "Delete":
         button(page.get_by_role("dialog"), label).click()
-    expect(page.get_by_role("alert")).to_contain_text("does not respond")
+    expect(page.get_by_role("alert")).to_contain_text("does not respond. The change may or may not have been made.")
 
 
 def leave_for_new_key(page):
@@ -120,7 +120,7 @@ def test_a_new_key_is_checked_and_leaves_no_lease_if_it_fails(page, daemons, wor
     page.get_by_label("Time to live").fill("3600")
     page.get_by_label("Value").fill("x" * 3000)
     button(page, "Create").click()
-    expect(page.get_by_role("alert")).to_contain_text("too large")
+    expect(page.get_by_role("alert")).to_contain_text(re.compile("too large.*This attempt changed nothing"))
     assert leases(member) == []
 
     page.get_by_label("Value").fill('{"a": 1,}')
@@ -189,6 +189,17 @@ def test_a_deleted_key_has_an_undo(page, member):
     link(page, "Undo").click()
     revert(page, "1 key")
     assert (get(member, "app/a"), get(member, "app/b")) == (b"old", b"later")
+
+
+def test_a_failed_deletion_states_its_own_outcome(page, member):
+    visit(page, member, "new/mode")
+    button(page, "Create").click()
+    expect(page.locator("#notices")).to_have_text("Created.")
+    button(page, "Delete").click()
+    member.members[0].kill()
+    button(page.get_by_role("dialog"), "Delete").click()
+    expect(page.get_by_role("alert")).to_have_text("This member does not respond. This attempt changed nothing.")
+    expect(page.locator("#notices")).to_be_empty()
 
 
 def test_a_link_back_and_a_reload_ask_before_they_drop_text(page, member):

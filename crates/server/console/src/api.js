@@ -10,6 +10,8 @@ export const keyspace = (new URLSearchParams(location.search).get("keyspace") ??
 /** gRPC status codes. */
 const PERMISSION_DENIED = 7;
 const UNAVAILABLE = 14;
+/** From InvalidArgument to OutOfRange, but neither ResourceExhausted nor Aborted, which may follow a write. */
+const REFUSALS = [3, 5, 6, PERMISSION_DENIED, 9, 11];
 
 /** The errors after which signing in again helps. None of them has changed anything. */
 const NEEDS_LOGIN = /invalid auth token|user name is empty|revision of auth store is old|^CommonName of client/;
@@ -36,6 +38,11 @@ class ApiError extends Error {
 /** @type {(error: unknown) => boolean} */
 export const isDenied = (error) =>
   error instanceof ApiError && (error.code === PERMISSION_DENIED || error.message === "permission denied");
+
+/** @type {(error: unknown) => boolean} Whether a member has received the call, and has certainly not applied it. */
+export const isRefusal = (error) =>
+  error instanceof ApiError &&
+  (REFUSALS.includes(error.code) || /space exceeded|too many requests/.test(error.message));
 
 export const hooks = {
   /** @type {(isOptional: boolean) => Promise<void>} Shows the sign-in form, and resolves when it has closed. */
@@ -83,7 +90,7 @@ export function askForLogin(isOptional = false) {
   }));
 }
 
-/** @typedef {{signal?: AbortSignal, needsLeader?: boolean, timeoutMs?: number}} Options */
+/** @typedef {{signal?: AbortSignal, needsLeader?: boolean, timeoutMs?: number, onLogin?: () => void}} Options */
 
 /**
  * @param {string} path
@@ -114,16 +121,19 @@ async function post(path, request, { signal, needsLeader = false, timeoutMs = TI
  * Repeats `attempt` after each sign-in that it needs, so an expired token loses no edit.
  * @template T
  * @param {() => Promise<T>} attempt
+ * @param {() => void} [onLogin] Called before each wait for a sign-in.
  * @returns {Promise<T>}
  */
-async function withLogin(attempt) {
+async function withLogin(attempt, onLogin) {
   for (;;) {
     const token = storedToken(keyspace);
     try {
       return await attempt();
     } catch (error) {
       if (!(error instanceof ApiError && NEEDS_LOGIN.test(error.message))) throw error;
-      if (token === storedToken(keyspace)) await askForLogin();
+      if (token !== storedToken(keyspace)) continue;
+      onLogin?.();
+      await askForLogin();
     }
   }
 }
@@ -134,7 +144,7 @@ export const call = (path, request, options = {}) =>
     const response = await (await post(path, request, { needsLeader: true, ...options })).json();
     options.signal?.throwIfAborted();
     return response;
-  });
+  }, options.onLogin);
 
 /**
  * Lists the keyspaces with the default keyspace's token. Returns none if that fails, and never asks for a sign-in.

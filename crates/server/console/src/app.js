@@ -2,7 +2,7 @@
 
 import { askForLogin, currentUser, effectiveUser, hooks, keyspace } from "./api.js";
 import { fromUrl } from "./bytes.js";
-import { badge, describe, empty, fill, h, loading, notice, patch } from "./dom.js";
+import { badge, empty, failure, fill, h, loading, markOutageEnded, notice, patch } from "./dom.js";
 import { hexId } from "./format.js";
 import { followAddress, restart } from "./leaving.js";
 import { cluster, monitor } from "./monitor.js";
@@ -72,14 +72,15 @@ async function showView() {
     else fill(page, empty("Page not found", h("a", { href: "#/cluster/" }, "Go to the cluster overview")));
   } catch (error) {
     page.querySelectorAll(".loading").forEach((node) => node.remove());
-    page.append(notice("bad", h("span", {}, describe(error)), h("button", { click: showView }, "Try again")));
+    page.append(failure(error, h("button", { click: showView }, "Try again")));
   }
 }
 
 function showStatus() {
   const { overview, error } = cluster;
   let status = badge("good", "Healthy");
-  if (error) status = badge("bad", "Disconnected");
+  if (cluster.isDisconnected) status = badge("bad", "Disconnected");
+  else if (/^Keyspace .* does not exist/.test(error)) status = badge("bad", "No such keyspace");
   else if (cluster.isStale) status = badge("plain", "Unknown");
   else if (!overview?.has_quorum) status = badge("bad", "No quorum");
   else if (overview.severity === "CRITICAL") status = badge("bad", "Critical");
@@ -93,6 +94,18 @@ function showStatus() {
   const title = `Cluster ${id}${host ? ` at ${host}` : ""}`;
   patch(find("#cluster"), h("bdi", { title }, host ?? "Quorate"), h("small", { title }, `Cluster ${id.slice(0, 8)}`));
   showAccount();
+}
+
+let isInOutage = false;
+
+function followOutage() {
+  if (cluster.isStale) {
+    isInOutage ||= cluster.isDisconnected;
+    return;
+  }
+  const hasQuorum = Boolean(cluster.overview?.has_quorum);
+  if (isInOutage && hasQuorum) markOutageEnded();
+  isInOutage = !hasQuorum;
 }
 
 function showAccount() {
@@ -136,6 +149,7 @@ hooks.login = async (isOptional) => {
 hooks.staleRead = () =>
   fill(notices, notice("warning", "This member cannot confirm reads with a leader, so the data may be out of date."));
 cluster.updates.addEventListener("update", showStatus);
+cluster.updates.addEventListener("update", followOutage);
 followAddress(main, () => {
   if (linkCode()) return restart();
   main.focus({ preventScroll: true });

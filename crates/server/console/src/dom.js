@@ -130,6 +130,20 @@ export function describe(error) {
   return text + (message.endsWith(".") ? "" : ".");
 }
 
+/** The first sentence of an error that is true only while an outage lasts. */
+const OUTAGE = /^(No leader|[^.]* does not respond|Cannot reach the member at .*?)\.(?= |$)/s;
+
+/** @type {(error: unknown, ...actions: Child[]) => HTMLElement} The error of one attempt, which no poll refreshes. */
+export const failure = (error, ...actions) =>
+  notice("bad", h("span", { class: "failure" }, describe(error)), ...actions);
+
+/** Rewords the failures that an outage has caused. They stay, because the user may have to repeat the attempt. */
+export function markOutageEnded() {
+  for (const text of document.querySelectorAll(".failure")) {
+    patch(text, text.textContent.replace(OUTAGE, "The last attempt met an outage, which has ended."));
+  }
+}
+
 /** @type {Set<unknown>} */
 export const runningActions = new Set();
 
@@ -150,8 +164,13 @@ export function action(problems, work) {
     runningActions.add(work);
     source.ariaBusy = "true";
     fill(problems);
-    // Leaving a view aborts its reads.
-    await work().catch((error) => error?.name === "AbortError" || fill(problems, notice("bad", describe(error))));
+    await work().catch((error) => {
+      // Leaving a view aborts its reads.
+      if (error?.name === "AbortError") return;
+      fill(problems, failure(error));
+      // The success of an earlier action would read as the outcome of this one.
+      if (problems.closest("main")) document.querySelector("#notices .good")?.remove();
+    });
     source.ariaBusy = null;
     runningActions.delete(work);
     if (view && !view.isConnected && problems.hasChildNodes()) showOutcome(view, problems);

@@ -1,6 +1,6 @@
 // Polls the cluster overview for as long as the page is open.
 
-import { call } from "./api.js";
+import { call, isRefusal } from "./api.js";
 import { describe, sleep } from "./dom.js";
 import { hexId } from "./format.js";
 
@@ -16,6 +16,8 @@ export const cluster = {
   time: 0,
   /** Why the latest poll failed, if it did. */
   error: "",
+  /** Whether it failed for want of an answer, and not because the member refused it. */
+  isDisconnected: false,
   /** Whether the latest poll has failed or is overdue. No view may then present `overview` as the current state. */
   isStale: false,
   /** @type {Map<string, string>} Each member's last known zone. */
@@ -37,12 +39,17 @@ export const leaderOf = ({ members }) =>
     .sort((a, b) => Number(b.health.raft_term) - Number(a.health.raft_term))[0];
 
 async function poll() {
-  const overview = await call("quorate/overview", {}, { needsLeader: false, timeoutMs: TIMEOUT_MS });
+  // A member that asks for a sign-in responds.
+  const onLogin = () => publish({ error: "", isDisconnected: false, isStale: true });
+  const overview = await call("quorate/overview", {}, { needsLeader: false, timeoutMs: TIMEOUT_MS, onLogin });
   for (const { health, report } of overview.members) {
     if (report) cluster.zones.set(health.id, report.zone ?? "");
   }
-  return { overview, time: Date.now(), error: "", isStale: false };
+  return { overview, time: Date.now(), error: "", isDisconnected: false, isStale: false };
 }
+
+/** @type {(error: unknown) => Partial<typeof cluster>} */
+const failed = (error) => ({ error: describe(error), isDisconnected: !isRefusal(error), isStale: true });
 
 /** @type {(change: Partial<typeof cluster>) => void} */
 function publish(change) {
@@ -54,7 +61,7 @@ export async function monitor() {
   for (;;) {
     if (!document.hidden || !cluster.overview) {
       const overdue = setTimeout(() => publish({ isStale: true }), OVERDUE_MS);
-      publish(await poll().catch((error) => ({ error: describe(error), isStale: true })));
+      publish(await poll().catch(failed));
       clearTimeout(overdue);
     }
     await sleep(POLL_MS);

@@ -33,7 +33,7 @@ const LEASE_LOOKUPS_MAX = 4;
  *   one key: it reverts the keys that this put, and brings back those that it deleted if they are still missing.
  */
 
-/** @typedef {Scope & {includes: (change: KeyChange) => boolean}} Keys What is compared. */
+/** @typedef {Scope & {includes: (change: KeyChange) => boolean, deleted?: Bytes[]}} Keys What is compared. */
 /** @typedef {{from_revision: string} | {from_time_millis: string}} Point */
 
 /**
@@ -50,6 +50,7 @@ const LEASE_LOOKUPS_MAX = 4;
  * @typedef {object} Skipped The keys that a plan's `changes` leave out.
  * @property {KeyChange[]} leaseEnded
  * @property {KeyChange[]} leased The others that had a lease then or have one now.
+ * @property {Bytes[]} recreated The keys that the undone revision deleted, and that exist again.
  */
 
 /** @typedef {Difference & Skipped & {scope: Scope, timeMs: number | null}} Plan `timeMs` is when the point was. */
@@ -88,7 +89,9 @@ export async function planRevert(scope, point, signal, report) {
   const [writable, leaseEnded] = await splitByLease(difference.changes, signal);
   const [changes, leased] = [writable.filter((change) => !isLeased(change)), writable.filter(isLeased)];
   const timeMs = "from_time_millis" in point ? Number(point.from_time_millis) : await timeOf(difference, signal);
-  return { ...difference, scope: keys, changes, leaseEnded, leased, timeMs };
+  const differing = new Set(difference.changes.map(keyOf));
+  const recreated = (keys.deleted ?? []).filter((key) => !differing.has(key));
+  return { ...difference, scope: keys, changes, leaseEnded, leased, recreated, timeMs };
 }
 
 /** @type {(change: KeyChange) => boolean} */
@@ -106,7 +109,8 @@ async function selectKeys(scope, point, signal, report) {
     const kind = kinds.get(keyOf(change));
     return kind === "put" || (kind === "deleted" && isMissing(change));
   };
-  return { ...range, selection: "next", includes };
+  const deleted = Array.from(kinds.keys()).filter((key) => kinds.get(key) === "deleted");
+  return { ...range, selection: "next", includes, deleted };
 }
 
 /**

@@ -1,7 +1,8 @@
 // Writes one key. A write never replaces a change that the user has not seen, and is safe to repeat after a lost reply.
 
-import { call } from "./api.js";
+import { call, isRefusal } from "./api.js";
 import { fromWire } from "./bytes.js";
+import { describe } from "./dom.js";
 import { decode, isEncoded } from "./kubernetes.js";
 import { isJsonDocument, jsonError } from "./value.js";
 
@@ -17,6 +18,18 @@ import { isJsonDocument, jsonError } from "./value.js";
 /** @type {(current: KeyValue | undefined, wanted: Wanted) => boolean} */
 const holds = (current, wanted) => (current && fromWire(current.value)) === wanted?.value;
 
+/** @type {(outcome: string, cause: unknown) => Promise<never>} Adds to an error what it means for the data. */
+const rejectWith = (outcome, cause) => Promise.reject(new Error(`${describe(cause)} ${outcome}`, { cause }));
+
+/** @type {(cause: unknown) => Promise<never>} For the error of a call that precedes the write. */
+export const notAttempted = (cause) => rejectWith("This attempt changed nothing.", cause);
+
+/** @type {(txn: object) => Promise<Responses["kv/txn"]>} Its error says whether the transaction may have been applied. */
+export const commit = (txn) =>
+  call("kv/txn", txn).catch((cause) =>
+    isRefusal(cause) ? notAttempted(cause) : rejectWith("The change may or may not have been made.", cause),
+  );
+
 /**
  * Returns a function that writes the key if it is still `expected`, or as an earlier call of that function left it.
  * A key that was expected to exist keeps its lease.
@@ -29,7 +42,7 @@ export function keyWriter(key, clusterId) {
   /** @type {Wanted[]} Any of them may have been written although its call failed. */
   const sent = [];
   return async (expected, wanted) => {
-    const { header, kvs } = await call("kv/range", range);
+    const { header, kvs } = await call("kv/range", range).catch(notAttempted);
     if (clusterId && header.cluster_id !== clusterId) {
       throw new Error("Another keyspace has taken this name since you opened the key. Nothing was written.");
     }
@@ -42,7 +55,7 @@ export function keyWriter(key, clusterId) {
     sent.push(wanted);
     return withLease(wanted?.ttlSeconds, async (lease) => {
       const put = wanted && { ...range, value: btoa(wanted.value), lease, ignore_lease: expected !== undefined };
-      const response = await call("kv/txn", {
+      const response = await commit({
         compare: [{ ...range, target: "MOD", mod_revision: seen?.mod_revision ?? "0" }],
         success: [put ? { request_put: put } : { request_delete_range: range }],
         failure: [{ request_range: range }],
@@ -61,7 +74,7 @@ export function keyWriter(key, clusterId) {
  */
 async function withLease(seconds, write) {
   if (!seconds) return write();
-  const { ID } = await call("lease/grant", { TTL: seconds });
+  const { ID } = await call("lease/grant", { TTL: seconds }).catch(notAttempted);
   const revokeIfUnused = async () => {
     if (!(await call("lease/timetolive", { ID, keys: true })).keys) await call("lease/revoke", { ID });
   };

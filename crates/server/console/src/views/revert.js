@@ -166,7 +166,7 @@ function whereAndWhen(plan) {
 
 /** @type {(content: HTMLElement, plan: Plan, leftOut?: KeyChange[]) => void} */
 function showPlan(content, plan, leftOut = []) {
-  const { scope, changes, leaseEnded, leased, fromRevision, isFromArchive } = plan;
+  const { scope, changes, leaseEnded, leased, recreated, fromRevision, isFromArchive } = plan;
   const created = changes.filter(({ after }) => !after).length;
   const deleted = changes.filter(({ before }) => !before).length;
   const changed = changes.length - created - deleted;
@@ -202,7 +202,7 @@ function showPlan(content, plan, leftOut = []) {
       Create: count(created),
       Change: count(changed),
       Delete: count(deleted),
-      Skip: count(leaseEnded.length + leased.length + leftOut.length),
+      Skip: count(leaseEnded.length + leased.length + recreated.length + leftOut.length),
     }),
     problems,
     changes.length > 0 &&
@@ -224,9 +224,10 @@ function showPlan(content, plan, leftOut = []) {
         h("span", {}, "The key can get its old value and keep its current lease. Without one, it is permanent."),
         h("button", { click: valueOnly }, "Preview the value only"),
       ),
-    keyList("Changes", changes, (change) => changeItem(change, changes.length > 1 && (() => leaveOut(change)))),
+    pagedList("Changes", changes, (change) => changeItem(change, changes.length > 1 && (() => leaveOut(change)))),
     skipped(leaseEnded),
     keyList(`Skipped: ${plural(leased.length, "key")} with a lease then or now`, leased),
+    pagedList(`Skipped: ${plural(recreated.length, "key")} created again since`, recreated, historyLink),
     keyList(`Left out: ${plural(leftOut.length, "key")}`, leftOut),
   );
 }
@@ -259,13 +260,19 @@ function changeItem(change, leaveOut) {
   return item;
 }
 
-/** @type {(title: string, changes: KeyChange[], item?: (change: KeyChange) => HTMLElement) => HTMLElement | null} */
-function keyList(title, changes, item = (/** @type {KeyChange} */ change) => link("history", keyOf(change))) {
-  if (changes.length === 0) return null;
+/** @type {(key: Bytes) => HTMLElement} */
+const historyLink = (key) => link("history", key);
+
+/** @type {(title: string, changes: KeyChange[]) => HTMLElement | null} */
+const keyList = (title, changes) => pagedList(title, changes.map(keyOf), historyLink);
+
+/** @type {<T>(title: string, entries: T[], item: (entry: T) => HTMLElement) => HTMLElement | null} */
+function pagedList(title, entries, item) {
+  if (entries.length === 0) return null;
   const [list, more] = [h("div", { class: "changes" }), h("button", { class: "more" }, "Show more")];
   const showMore = () => {
-    list.append(...changes.slice(list.childElementCount, list.childElementCount + PAGE).map(item));
-    more.hidden = list.childElementCount === changes.length;
+    list.append(...entries.slice(list.childElementCount, list.childElementCount + PAGE).map(item));
+    more.hidden = list.childElementCount === entries.length;
   };
   more.addEventListener("click", showMore);
   showMore();
