@@ -145,8 +145,9 @@ mod slow {
         let Some(cluster) = start(ClusterSpec::new(1).flag("--memory-mib=64")).await else { return };
         let client = connect(&cluster, "").await;
         for number in 0u32.. {
-            // The keys share almost no prefix, so the index holds all of their bytes.
-            let key = format!("{number}/{}", "k".repeat(250_000));
+            // The keys share almost no prefix, so the index holds all of their bytes. A member that is short of memory
+            // would reject larger ones.
+            let key = format!("{number}/{}", "k".repeat(30_000));
             if client.put(key, "", None).await.is_err_and(|error| error.is_no_space()) {
                 break;
             }
