@@ -41,7 +41,12 @@ async fn memory_that_nothing_counts_makes_a_member_short_until_it_is_freed() {
     client.kv().delete_range(delete).await.expect("a delete");
     let revision = client.put("small", "value").await.expect("a small write");
     client.kv().compact(CompactionRequest { revision, physical: true }).await.expect("a compaction");
-    eventually("the shortage to end", async || !is_short(&monitor).await).await;
+    // The engine frees deleted rows at its next flush, which needs a write.
+    eventually("the shortage to end", async || {
+        client.put("small", "value").await.expect("a small write");
+        !is_short(&monitor).await
+    })
+    .await;
 }
 
 mod nightly {
