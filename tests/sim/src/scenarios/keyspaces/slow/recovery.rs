@@ -42,7 +42,9 @@ pub(super) fn recover_all(fleet: &mut Fleet, via: usize, keep: Vec<String>) -> V
 pub(super) fn keep_side_of(fleet: &mut Fleet, via: usize, member: &str) {
     let keep = sides_of(fleet, via, member);
     recover_all(fleet, via, keep.clone());
-    assert_eq!(recover_all(fleet, via, keep), [""; 0], "repeating the command changes nothing");
+    // A member of the other side may be stopping by now.
+    let kept = member.trim_start_matches('m').parse().unwrap();
+    assert_eq!(recover_all(fleet, kept, keep), [""; 0], "repeating the command changes nothing");
 }
 
 /// The names of the sides that `member` is on.
