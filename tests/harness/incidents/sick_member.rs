@@ -1,4 +1,4 @@
-//! The Markdown tables of the [steady calls](super::calls) while one member is sick.
+//! The Markdown tables of the steady calls while one member is sick.
 
 use anyhow::Result;
 
