@@ -1,4 +1,4 @@
-//! The command line of the [sweep](crate::sweep).
+//! The command line of the [sweep].
 
 use std::path::PathBuf;
 

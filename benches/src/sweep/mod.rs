@@ -1,6 +1,6 @@
 //! Times every operation at a usual size and at ten times that, beside etcd where etcd has the operation.
 //!
-//! Each run of a [row](rows) gets a new cluster, so no row depends on another, and any can be run alone.
+//! Each run of a [row](mod@rows) gets a new cluster, so no row depends on another, and any can be run alone.
 
 mod call;
 mod command;
