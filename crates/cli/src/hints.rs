@@ -20,7 +20,7 @@ pub fn print(message: &str, context: &Context) {
     }
 }
 
-/// As [`print`], without the advice to run `status`.
+/// As [`print()`], without the advice to run `status`.
 pub(crate) fn print_in_status(message: &str, context: &Context) {
     if let Some(hint) = hint(message, context, false) {
         eprintln!("{hint}");
