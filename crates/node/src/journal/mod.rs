@@ -1,4 +1,4 @@
-//! The [`Journal`]: what a member remembers of the recent past. It has a fixed size, and is kept in memory only.
+//! The `Journal`: what a member remembers of the recent past. It has a fixed size, and is kept in memory only.
 //! `docs/contributing/adr/2027-01-05-recent-past.md` gives the design.
 //!
 //! This folder only keeps and merges. The fleet's recorder and the server observe, and the peer transport sends copies.
