@@ -185,7 +185,7 @@ impl Store {
         let mut batch = Batch::reclaiming();
         let mut written = Vec::new();
         let mut replaced = Vec::new();
-        let bytes_max = (self.config.tail_bytes_max / 4).clamp(STEP_BYTES_MIN, STEP_BYTES_MAX);
+        let bytes_max = self.step_bytes_max();
         let keys = round.next_keys(keys_max, bytes_max);
         let mut partial_rows = persistence.partial_rows.clone();
         let required = state.checkpoint.max(partial_rows.required());
@@ -229,6 +229,19 @@ impl Store {
         }
         self.publish_lag(persistence);
         Ok(self.progress(persistence, generation))
+    }
+
+    /// The bytes of keys or rows that one step of maintenance may copy.
+    pub(crate) fn step_bytes_max(&self) -> usize {
+        (self.config.tail_bytes_max / 4).clamp(STEP_BYTES_MIN, STEP_BYTES_MAX)
+    }
+
+    /// How much more memory the keys that wait for the checkpoint take than they may.
+    pub(crate) fn excess_queued_bytes(&self, persistence: &Persistence, generation: &Generation) -> u64 {
+        let index = generation.index.stats();
+        let bytes_max = (index.bytes / INDEX_BYTES_PER_QUEUED_BYTE).max(self.config.tail_bytes_max as u64);
+        let taken_bytes = persistence.round.as_ref().map_or(0, |round| round.keys.bytes());
+        (index.dirty_bytes + taken_bytes as u64).saturating_sub(bytes_max)
     }
 
     /// Brings the checkpoint up to the engine's revision. A revision without records counts as corruption above the
@@ -303,12 +316,9 @@ impl Store {
         let share = (index.dirty_keys as usize).div_ceil(max.write_backs_left(&persistence.lag).max(1));
         let share = share.clamp(records, records.next_multiple_of(KEYS_PER_STEP));
         let mut left = if max.half().is_exceeded_by(&persistence.lag) { share } else { 0 };
-        let queued_bytes_max = (index.bytes / INDEX_BYTES_PER_QUEUED_BYTE).max(self.config.tail_bytes_max as u64);
         // Long keys fill the memory long before their records reach the limit.
         let has_too_many_keys = |persistence: &Persistence| {
-            let taken_bytes = persistence.round.as_ref().map_or(0, |round| round.keys.bytes());
-            let queued_bytes = generation.index.stats().dirty_bytes + taken_bytes as u64;
-            persistence.lag.bulk_records == 0 && queued_bytes > queued_bytes_max
+            persistence.lag.bulk_records == 0 && self.excess_queued_bytes(persistence, generation) > 0
         };
         while left > 0 || max.is_exceeded_by(&persistence.lag) || has_too_many_keys(persistence) {
             let keys = if left > 0 { left.min(KEYS_PER_STEP) } else { KEYS_PER_STEP };

@@ -81,12 +81,19 @@ impl Sweep {
 
     /// Reads up to `records_max` records, and collects the puts that they replaced and the tombstones older than the
     /// target. Removes those from the index, so that it never refers to a deleted record.
-    fn search(&mut self, generation: &Generation, records_max: usize) -> Result<()> {
+    /// That queues a copy of their keys for the checkpoint, so it also stops after about `key_bytes_max` of those.
+    fn search(&mut self, generation: &Generation, records_max: usize, key_bytes_max: usize) -> Result<()> {
         let Phase::Searching { steps } = self.phase else { return Ok(()) };
         let mut records = 0;
         let mut bytes = 0;
+        let mut key_bytes = 0;
         let mut is_last = false;
-        while records < records_max && bytes < READ_BYTES_MAX && self.garbage.len() < self.garbage_max && !is_last {
+        while records < records_max
+            && bytes < READ_BYTES_MAX
+            && key_bytes < key_bytes_max
+            && self.garbage.len() < self.garbage_max
+            && !is_last
+        {
             let chunk = generation.read_engine_chunk(self.next, self.target, RawRecord::decode)?;
             is_last = chunk.is_empty();
             let chunk = &chunk[..chunk.len().min(records_max - records)];
@@ -108,6 +115,7 @@ impl Sweep {
             }
             keys.sort_unstable();
             keys.dedup();
+            key_bytes += keys.iter().map(|key| key.len()).sum::<usize>();
             generation.index.prune(keys, self.target);
         }
         self.phase = if is_last || steps + 1 >= SEARCH_STEPS_MAX || self.garbage.len() >= self.garbage_max {
@@ -177,13 +185,24 @@ impl Store {
         persistence.partial_rows.require(target);
         // INVARIANT(compaction-behind-checkpoint): every record above the checkpoint exists. Removing a tombstone that
         // the checkpoint lacks would resurrect its key at the next startup.
+        let keys_max = records_max.saturating_mul(CHECKPOINT_KEYS_PER_RECORD).min(CHECKPOINT_KEYS_MAX);
         if persistence.state.checkpoint < target {
             if rarely!(FlushBeforeCheckpoint) {
                 self.engine.flush()?;
             }
-            let keys_max = records_max.saturating_mul(CHECKPOINT_KEYS_PER_RECORD).min(CHECKPOINT_KEYS_MAX);
             self.checkpoint_locked(&mut persistence, &generation, keys_max)?;
             return Ok(Progress::Working);
+        }
+        // A pruned key stays in the index until its row is deleted, so a queue of them all would double the index.
+        // Keys in the write buffer are queued too, but must not keep a compaction here.
+        let allowance_bytes = self.step_bytes_max() + self.write_buffer_bytes();
+        if self.excess_queued_bytes(&persistence, &generation) > allowance_bytes as u64 {
+            match self.checkpoint_locked(&mut persistence, &generation, keys_max) {
+                Ok(Progress::Working) => return Ok(Progress::Working),
+                Err(error) if !error.is_disk_full() => return Err(error),
+                // Deleting records is what frees a full disk.
+                Ok(Progress::Idle | Progress::Blocked) | Err(_) => {}
+            }
         }
         self.compact_records(&mut persistence, &generation, target, records_max)
     }
@@ -199,7 +218,7 @@ impl Store {
         // The sweep stays in `persistence` throughout, so that a step that fails can be repeated.
         let sweep =
             persistence.sweep.get_or_insert_with(|| Sweep::new(state.compaction, target, self.config.tail_bytes_max));
-        sweep.search(generation, records_max.saturating_mul(READS_PER_RECORD).min(READS_MAX))?;
+        sweep.search(generation, records_max.saturating_mul(READS_PER_RECORD).min(READS_MAX), self.step_bytes_max())?;
         let Phase::Deleting { deleted, is_last } = sweep.phase else {
             self.publish_compaction(persistence);
             return Ok(Progress::Working);

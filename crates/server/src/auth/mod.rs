@@ -14,7 +14,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 pub use direct::DirectCaller;
 use http::{HeaderMap, HeaderName, HeaderValue};
 pub use keyspace_ca::KeyspaceCa;
-pub use passwords::{Passwords, imported};
+pub use passwords::{PASSWORD_CHECK_BYTES, Passwords, imported};
 use std::sync::Arc;
 pub use tokens::{Tokens, simple_token_id};
 

@@ -16,9 +16,17 @@ use quorate_node::env::Env;
 use quorate_node::stages::{self, Stage};
 use rand::RngCore;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tokio::sync::{Semaphore, oneshot};
 use tonic::Status;
+
+/// What a password check allocates at once.
+pub const PASSWORD_CHECK_BYTES: u64 = 19 << 20;
+/// A check begins only if it leaves this much of the real memory, for the kernel and for what others allocate meanwhile.
+const SPARE_BYTES: u64 = 7 << 20;
+/// How long it waits for that, and how often it looks.
+const MEMORY_WAIT_MAX: Duration = Duration::from_secs(3);
+const MEMORY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// More threads would starve other work of CPU, and each needs 19 MiB of memory.
 const THREADS_MAX: usize = 4;
@@ -96,6 +104,12 @@ impl Passwords {
         let stopped = || status(Error::Stopped);
         let _keyspace_permit = self.keyspace_threads.acquire().await.map_err(|_| stopped())?;
         let permit = self.threads.clone().acquire_owned().await.map_err(|_| stopped())?;
+        while self.budget.free_bytes() < PASSWORD_CHECK_BYTES + SPARE_BYTES {
+            if start.elapsed() >= MEMORY_WAIT_MAX {
+                return Err(Limit::Memory.rejection());
+            }
+            tokio::time::sleep(MEMORY_POLL_INTERVAL).await;
+        }
         let (done, outcome) = oneshot::channel();
         let task = async move {
             // The job holds the permit, not the caller, so a client that disconnects cannot cause an extra thread to

@@ -1,11 +1,12 @@
 //! Compares the process's real memory use with its limit, because the budget cannot count everything.
 //!
 //! As the use nears the limit, the allocator returns what is free, then the record cache shrinks, then the budget takes
-//! less work, and at last no more large work. Page cache does not count, because the kernel reclaims it.
+//! less work, and at last no more large work or data. Page cache does not count, because the kernel reclaims it.
 
+use crate::auth::PASSWORD_CHECK_BYTES;
 use parking_lot::Mutex;
 use quorate_node::Node;
-use quorate_node::budget::Use;
+use quorate_node::budget::{Budget, Use};
 use std::io;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -26,8 +27,13 @@ const SHORT: Threshold = Threshold { percent: 88, free_bytes_min: 0 };
 /// A shortage lasts until the use is below this.
 const RELIEF: Threshold = Threshold { percent: 80, free_bytes_min: 0 };
 
-/// What a password check allocates at once. It is never refused, because the remedy for a shortage begins with a login.
-const PASSWORD_CHECK_BYTES: u64 = 19 << 20;
+/// Data stops growing once it leaves only this much, because the remedy needs a login, deletes and a compaction.
+const DATA_FULL_FREE_BYTES: u64 = 28 << 20;
+/// It may grow again once it leaves this much. Writes take about the difference, and stop with the growth.
+const DATA_RELIEF_FREE_BYTES: u64 = 40 << 20;
+
+/// A member with this much memory or less cannot spare what the allocator keeps for reuse.
+const SMALL_MEMORY_BYTES: u64 = 128 << 20;
 
 /// The next sample comes before this rate of growth could reach [`SHRINK`].
 const GROWTH_BYTES_PER_MILLISECOND: u64 = 1 << 20;
@@ -42,7 +48,7 @@ const INTERVAL_MAX: Duration = Duration::from_secs(5);
 pub enum Purge {
     /// What has been unused for a while.
     Idle,
-    /// All of it.
+    /// All of it, and until the next purge also whatever is freed.
     All,
 }
 
@@ -85,9 +91,10 @@ struct Sampler {
 impl Sampler {
     fn run(self) {
         let mut last_purge = Instant::now();
+        let mut left_by_data_bytes = u64::MAX;
         while let Some(node) = self.node.upgrade() {
             let mut usage = self.sample();
-            if usage.exceeds(PURGE) {
+            if usage.exceeds(PURGE) || self.memory_bytes <= SMALL_MEMORY_BYTES {
                 (self.purge)(Purge::All);
                 usage = self.sample();
             } else if last_purge.elapsed() >= INTERVAL_MAX {
@@ -96,6 +103,7 @@ impl Sampler {
             }
             if let Some(node) = &*node.lock() {
                 respond(node, usage);
+                left_by_data_bytes = limit_data(node.budget(), usage, left_by_data_bytes);
             }
             drop(node);
             std::thread::sleep(usage.interval());
@@ -107,8 +115,22 @@ impl Sampler {
     }
 }
 
+/// The index takes more than it counts if its keys are long, and the rest of a small member takes more than its part.
+/// Returns the memory that the data leaves, which must be too little in two samples in a row.
+fn limit_data(budget: &Budget, usage: Usage, previous_bytes: u64) -> u64 {
+    let password_bytes = if budget.used(Use::PasswordChecks) > 0 { PASSWORD_CHECK_BYTES } else { 0 };
+    let left_bytes = usage.free_bytes().saturating_add(budget.charged_bytes().0 as u64 + password_bytes);
+    if left_bytes.max(previous_bytes) < DATA_FULL_FREE_BYTES {
+        budget.stop_state_growth();
+    } else if usage.free_bytes() > DATA_RELIEF_FREE_BYTES {
+        budget.allow_state_growth();
+    }
+    left_bytes
+}
+
 fn respond(node: &Node, mut usage: Usage) {
     let budget = node.budget();
+    budget.set_free_bytes(usage.free_bytes());
     // A check that waits must find room, also if this sample fell between two.
     if budget.used(Use::PasswordChecks) > 1 {
         usage.used_bytes += PASSWORD_CHECK_BYTES;
@@ -138,6 +160,10 @@ impl Usage {
     fn part(self, Threshold { percent, free_bytes_min }: Threshold) -> u64 {
         let leaving_free = self.memory_bytes.saturating_sub(free_bytes_min).max(self.memory_bytes / 2);
         leaving_free.min(self.memory_bytes / 100 * percent)
+    }
+
+    fn free_bytes(self) -> u64 {
+        self.memory_bytes.saturating_sub(self.used_bytes)
     }
 
     fn exceeds(self, threshold: Threshold) -> bool {

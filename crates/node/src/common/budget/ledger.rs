@@ -46,6 +46,10 @@ pub(super) struct Ledger {
     work_bytes: usize,
     pub is_tight: bool,
     pub is_short: bool,
+    /// See [`Budget::free_bytes`](super::Budget::free_bytes).
+    pub free_bytes: u64,
+    /// Lowers the cap of [`Use::State`], because the state takes more memory than it counts.
+    pub state_bytes_max: usize,
 }
 
 impl Ledger {
@@ -61,6 +65,8 @@ impl Ledger {
             work_bytes: 0,
             is_tight: false,
             is_short: false,
+            free_bytes: u64::MAX,
+            state_bytes_max: usize::MAX,
         }
     }
 

@@ -189,6 +189,16 @@ impl Budget {
         self.lock().ledger.is_short
     }
 
+    /// Reports how much of the member's memory the process really leaves.
+    pub fn set_free_bytes(&self, bytes: u64) {
+        self.lock().ledger.free_bytes = bytes;
+    }
+
+    /// What was last passed to [`set_free_bytes`](Self::set_free_bytes), or `u64::MAX`.
+    pub fn free_bytes(&self) -> u64 {
+        self.lock().ledger.free_bytes
+    }
+
     /// Starts a charge of nothing.
     pub fn empty(&self, purpose: Use) -> Charge {
         Charge { budget: self.clone(), purpose, amount: AtomicUsize::new(0) }

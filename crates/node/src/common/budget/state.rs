@@ -18,6 +18,19 @@ impl Budget {
         self.lock().ledger.room_beside_state()
     }
 
+    /// Lowers the limit for replicated state to its present size, because the process has no memory for more. A state of
+    /// less than half its cap is not the cause, and may still grow to that.
+    pub fn stop_state_growth(&self) {
+        let ledger = &mut self.lock().ledger;
+        let bytes = ledger.used[Use::State as usize].max(ledger.caps[Use::State as usize] / 2);
+        ledger.state_bytes_max = ledger.state_bytes_max.min(bytes);
+    }
+
+    /// Undoes [`stop_state_growth`](Self::stop_state_growth).
+    pub fn allow_state_growth(&self) {
+        self.lock().ledger.state_bytes_max = usize::MAX;
+    }
+
     pub(crate) fn state_share(&self) -> StateShare {
         StateShare { state: self.empty(Use::State), _replica: self.charge(Use::Replicas, 1) }
     }
@@ -31,7 +44,7 @@ impl StateShare {
     pub fn update(&self, bytes: usize) -> usize {
         self.state.resize(bytes);
         let state = self.state.budget().lock();
-        let max = state.ledger.caps[Use::State as usize];
+        let max = state.ledger.caps[Use::State as usize].min(state.ledger.state_bytes_max);
         let others = state.ledger.used[Use::State as usize] - bytes;
         match state.ledger.used[Use::Replicas as usize] {
             1 => max,
@@ -54,6 +67,19 @@ mod tests {
         assert_eq!((large.update(5000), small.update(100)), (720, 125));
         drop(large);
         assert_eq!((small.update(100), budget.state_share().update(0)), (1000, 720));
+    }
+
+    #[test]
+    fn real_usage_stops_only_a_large_state_before_its_cap() {
+        for (bytes, bytes_max) in [(100, 500), (700, 700), (1200, 1000)] {
+            let budget = Budget::new(None).with_cap(Use::State, 1000);
+            let share = budget.state_share();
+            share.update(bytes);
+            budget.stop_state_growth();
+            assert_eq!(share.update(bytes), bytes_max);
+            budget.allow_state_growth();
+            assert_eq!(share.update(bytes), 1000);
+        }
     }
 
     #[test]
