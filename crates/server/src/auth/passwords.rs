@@ -22,8 +22,10 @@ use tonic::Status;
 
 /// What a password check allocates at once.
 pub const PASSWORD_CHECK_BYTES: u64 = 19 << 20;
-/// A check begins only if it leaves this much of the real memory, for the kernel and for what others allocate meanwhile.
-const SPARE_BYTES: u64 = 7 << 20;
+/// A check begins only if it leaves this much of the real memory for the kernel and for what others allocate meanwhile.
+/// Between the two, that grows with what clients hold.
+const SPARE_BYTES_MIN: u64 = 6 << 20;
+const SPARE_BYTES_MAX: u64 = 16 << 20;
 /// How long it waits for that, and how often it looks.
 const MEMORY_WAIT_MAX: Duration = Duration::from_secs(3);
 const MEMORY_POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -96,6 +98,11 @@ impl Passwords {
         self.budget.used(Use::PasswordChecks)
     }
 
+    fn has_memory(&self) -> bool {
+        let spare_bytes = (SPARE_BYTES_MIN + self.budget.charged_bytes().0 as u64).min(SPARE_BYTES_MAX);
+        self.budget.free_bytes() >= PASSWORD_CHECK_BYTES + spare_bytes
+    }
+
     async fn work<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, Status> {
         let Ok(_queued) = self.budget.try_charge(Use::PasswordChecks, 1) else {
             return Err(Limit::LoginQueue.rejection());
@@ -104,7 +111,7 @@ impl Passwords {
         let stopped = || status(Error::Stopped);
         let _keyspace_permit = self.keyspace_threads.acquire().await.map_err(|_| stopped())?;
         let permit = self.threads.clone().acquire_owned().await.map_err(|_| stopped())?;
-        while self.budget.free_bytes() < PASSWORD_CHECK_BYTES + SPARE_BYTES {
+        while !self.has_memory() {
             if start.elapsed() >= MEMORY_WAIT_MAX {
                 return Err(Limit::Memory.rejection());
             }

@@ -108,7 +108,7 @@ impl SharedState {
             pprof: config.pprof,
             stopping,
             detached: TaskTracker::new(),
-            lists: ListRuntime::default(),
+            lists: ListRuntime::new(config.node.options.memory_bytes),
             gateway: config.gateway,
             backup: OnceLock::new(),
             keyspace_in_backup: OnceLock::new(),

@@ -128,13 +128,9 @@ fn limit_data(budget: &Budget, usage: Usage, previous_bytes: u64) -> u64 {
     left_bytes
 }
 
-fn respond(node: &Node, mut usage: Usage) {
+fn respond(node: &Node, usage: Usage) {
     let budget = node.budget();
     budget.set_free_bytes(usage.free_bytes());
-    // A check that waits must find room, also if this sample fell between two.
-    if budget.used(Use::PasswordChecks) > 1 {
-        usage.used_bytes += PASSWORD_CHECK_BYTES;
-    }
     node.limit_record_cache(usage.cache_bytes_max(node.record_cache_bytes()));
     budget.set_tight(usage.exceeds(TIGHT));
     let was_short = budget.is_short();

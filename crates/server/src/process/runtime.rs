@@ -1,19 +1,35 @@
-//! The server's async runtime, whose threads fit the process's limit.
+//! The server's async runtimes, whose threads fit the process's limit and the member's memory.
 
 use std::io;
+use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 
 /// tokio's default. While a disk hangs, each keyspace may hold a thread.
 const BLOCKING_THREADS_MAX: usize = 512;
 
+/// A blocking thread may take over from a worker, and then keeps a deep stack and allocator pages of every size.
+const MEMORY_PER_THREAD: u64 = 4 << 20;
+/// The memory that affords no more than [`SMALL_MEMBER_THREADS`].
+const SMALL_MEMBER_BYTES: u64 = 128 << 20;
+const SMALL_MEMBER_THREADS: usize = 4;
+/// An idle thread gives up that memory after this long.
+const THREAD_KEEP_ALIVE: Duration = Duration::from_secs(1);
+
+pub(super) fn build(memory_bytes: Option<u64>) -> io::Result<Runtime> {
+    builder(memory_bytes).thread_name("quorate").on_thread_start(quorate_node::env::allow_handoff).enable_all().build()
+}
+
 /// The workers take at most an eighth of the limit, and blocking work half. The rest is for the dedicated threads.
-pub(super) fn build() -> io::Result<Runtime> {
+pub(crate) fn builder(memory_bytes: Option<u64>) -> Builder {
     let allowed = quorate_os::allowed_threads().and_then(|count| usize::try_from(count).ok()).unwrap_or(usize::MAX);
+    let further = memory_bytes.unwrap_or(u64::MAX).saturating_sub(SMALL_MEMBER_BYTES) / MEMORY_PER_THREAD;
+    let afforded = usize::try_from(further).unwrap_or(usize::MAX).saturating_add(SMALL_MEMBER_THREADS);
     let mut builder = Builder::new_multi_thread();
-    let workers_max = (allowed / 8).max(2);
+    let workers_max = (allowed / 8).min(afforded).max(2);
     if std::thread::available_parallelism().is_ok_and(|cores| cores.get() > workers_max) {
         builder.worker_threads(workers_max);
     }
-    builder.max_blocking_threads((allowed / 2).clamp(1, BLOCKING_THREADS_MAX));
-    builder.thread_name("quorate").on_thread_start(quorate_node::env::allow_handoff).enable_all().build()
+    builder.max_blocking_threads((allowed / 2).min(afforded).clamp(1, BLOCKING_THREADS_MAX));
+    builder.thread_keep_alive(THREAD_KEEP_ALIVE);
+    builder
 }

@@ -6,6 +6,7 @@
 use super::Handler;
 use crate::grpc::SharedState;
 use crate::grpc::call::{Reply, UnaryCall};
+use crate::process::runtime;
 use crate::request::method::Method;
 use crate::request::status::status;
 use bytes::Bytes;
@@ -13,7 +14,7 @@ use futures::FutureExt;
 use prost::Message;
 use quorate_node::stages;
 use std::sync::{Arc, OnceLock};
-use tokio::runtime::{Builder, Handle, Runtime, RuntimeFlavor};
+use tokio::runtime::{Handle, Runtime, RuntimeFlavor};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 use tower::{ServiceExt, service_fn};
@@ -22,20 +23,27 @@ use tower::{ServiceExt, service_fn};
 const INLINE_KEYS_MAX: i64 = 16;
 
 /// The threads that execute lists. They start with the first list.
-#[derive(Default)]
-pub struct ListRuntime(OnceLock<Option<Runtime>>);
+pub struct ListRuntime {
+    runtime: OnceLock<Option<Runtime>>,
+    memory_bytes: Option<u64>,
+}
 
 impl ListRuntime {
+    /// The member's memory limits the threads.
+    pub fn new(memory_bytes: Option<u64>) -> Self {
+        Self { runtime: OnceLock::new(), memory_bytes }
+    }
+
     /// `None` if lists have to stay on the current runtime. A single-threaded one may be a simulation.
     fn handle(&self) -> Option<&Handle> {
         let start = || {
             if Handle::current().runtime_flavor() != RuntimeFlavor::MultiThread {
                 return None;
             }
-            let runtime = Builder::new_multi_thread().thread_name("quorate-list").enable_time().build();
+            let runtime = runtime::builder(self.memory_bytes).thread_name("quorate-list").enable_time().build();
             runtime.inspect_err(|error| tracing::warn!(%error, "cannot start the threads for lists")).ok()
         };
-        self.0.get_or_init(start).as_ref().map(Runtime::handle)
+        self.runtime.get_or_init(start).as_ref().map(Runtime::handle)
     }
 }
 
@@ -50,7 +58,7 @@ impl SharedState {
 impl Drop for ListRuntime {
     fn drop(&mut self) {
         // A plain drop would block, which is not allowed in a task.
-        if let Some(runtime) = self.0.take().flatten() {
+        if let Some(runtime) = self.runtime.take().flatten() {
             runtime.shutdown_background();
         }
     }
