@@ -347,6 +347,8 @@ async fn a_deleted_administrator_cannot_act_through_a_full_member(engines: Engin
         admin.put("large", value.clone(), None).await.unwrap();
     }
     admin.auth().user_delete(AuthUserDeleteRequest { name: "former".into() }).await.unwrap();
+    // After three election timeouts without entries, a member with free space would say that there is no leader.
+    tokio::time::sleep(Duration::from_secs(4)).await;
 
     let peer_url = format!("http://{}", quorate_testkit::free_address());
     for (call, outcome) in [

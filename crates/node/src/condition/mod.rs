@@ -123,9 +123,8 @@ impl Condition {
         match self.fault {
             None => ReplicaState::Fit,
             Some(Fault::SlowDisk | Fault::SlowLinks) => ReplicaState::Slow,
-            Some(Fault::DiskFull | Fault::NotApplying | Fault::DropsLargePackets | Fault::Disconnected) => {
-                ReplicaState::Unfit
-            }
+            Some(Fault::DiskFull) => ReplicaState::Full,
+            Some(Fault::NotApplying | Fault::DropsLargePackets | Fault::Disconnected) => ReplicaState::Unfit,
         }
     }
 

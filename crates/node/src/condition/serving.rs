@@ -10,8 +10,10 @@ pub(crate) enum ReplicaState {
     Fit,
     /// It works, but is much slower than the others.
     Slow,
-    /// Its disk is full or hangs, or its links are broken.
+    /// Its disk hangs, or its links are broken.
     Unfit,
+    /// Its disk is full, and a majority has reported free space. It takes no entries, so it seems cut off.
+    Full,
     /// It rejects calls with a reason that its clients must see: it is a learner, or is held, quarantined or stopped.
     OutOfService,
     /// The member has none that serves.
@@ -43,10 +45,18 @@ pub enum Need {
 pub enum Client {
     /// etcd's Go client, which can be [sent away](Refusal::SendAway).
     Go,
+    /// The Go client of etcd 3.4, which is like [`Self::Go`] but dials one endpoint at a time for a login.
+    Go34,
     /// Any other program on the network.
     Other,
     /// The embedding program, which has no other member to try.
     Embedded,
+}
+
+impl Client {
+    fn is_go(self) -> bool {
+        matches!(self, Self::Go | Self::Go34)
+    }
 }
 
 /// What the rule knows about a call.
@@ -93,6 +103,9 @@ pub enum Route {
 pub enum Refusal {
     /// With the one error after which etcd's Go client repeats even a write, on its next endpoint.
     SendAway,
+    /// With a text of our own. etcd 3.4's client would repeat a login here a hundred times after [`Self::SendAway`], and
+    /// end its watches after one of etcd's texts.
+    CutOff,
     /// With etcd's `no leader`.
     NoLeader,
     /// With a timeout. After `no leader`, some clients give up their leases.
@@ -108,23 +121,24 @@ pub(crate) fn who_serves(replica: ReplicaState, contact: Contact, demand: Demand
     let is_overdue = matches!(demand.need, Need::Renewal { is_overdue: true, .. });
     // Many clients do not resume a stream, and would rather have late events than none.
     let keeps_stream = demand.is_accepted && demand.need == Need::Stream && demand.client == Client::Other;
-    let can_be_sent_away = is_cut_off && demand.client == Client::Go;
+    let can_be_sent_away = is_cut_off && demand.client.is_go();
+    let send_away = send_away(demand);
     match (replica, others) {
         (ReplicaState::Fit, _) if !is_blocked && !is_overdue => Route::Here,
         (ReplicaState::Slow, _) if !is_blocked && keeps_stream => Route::Here,
-        (ReplicaState::Fit | ReplicaState::Slow | ReplicaState::Unfit | ReplicaState::Absent, Others::Untried) => {
-            Route::Elsewhere
-        }
-        (ReplicaState::Fit | ReplicaState::Slow | ReplicaState::Unfit, Others::Declined | Others::Exhausted) => {
+        (ReplicaState::OutOfService, _) => {
             if is_blocked {
-                without_a_leader(contact, demand)
+                as_etcd(contact, demand)
             } else {
                 Route::Here
             }
         }
-        (ReplicaState::OutOfService, _) => {
+        (_, Others::Untried) => Route::Elsewhere,
+        // An administrative call reaches the leader by itself.
+        (ReplicaState::Full, _) if demand.need == Need::Nothing => Route::Here,
+        (ReplicaState::Fit | ReplicaState::Slow | ReplicaState::Unfit | ReplicaState::Full, _) => {
             if is_blocked {
-                as_etcd(contact, demand)
+                without_a_leader(contact, demand)
             } else {
                 Route::Here
             }
@@ -133,12 +147,12 @@ pub(crate) fn who_serves(replica: ReplicaState, contact: Contact, demand: Demand
         (ReplicaState::Absent, Others::Declined)
             if can_be_sent_away && demand.need == Need::Quorum && !demand.requires_leader =>
         {
-            Route::Refuse(Refusal::SendAway)
+            send_away
         }
         (ReplicaState::Absent, Others::Declined) => Route::LastResort,
         (ReplicaState::Absent, Others::Exhausted) => {
             if can_be_sent_away {
-                Route::Refuse(Refusal::SendAway)
+                send_away
             } else {
                 Route::Wait
             }
@@ -146,13 +160,19 @@ pub(crate) fn who_serves(replica: ReplicaState, contact: Contact, demand: Demand
     }
 }
 
+/// Makes etcd's Go client try its next endpoint.
+fn send_away(demand: Demand) -> Route {
+    let is_pinned = demand.client == Client::Go34 && demand.need == Need::Login;
+    Route::Refuse(if is_pinned { Refusal::CutOff } else { Refusal::SendAway })
+}
+
 /// The call needs a leader, and no replica that this member reaches has one.
 fn without_a_leader(contact: Contact, demand: Demand) -> Route {
     let is_stream = matches!(demand.need, Need::Stream | Need::Renewal { .. });
     let wants_no_leader =
         demand.requires_leader && demand.need != Need::Login && (!is_stream || contact == Contact::Lost);
-    if demand.client == Client::Go && !wants_no_leader {
-        return if contact >= Contact::CutOff { Route::Refuse(Refusal::SendAway) } else { Route::Wait };
+    if demand.client.is_go() && !wants_no_leader {
+        return if contact >= Contact::CutOff { send_away(demand) } else { Route::Wait };
     }
     let loses_its_lease = matches!(demand.need, Need::Renewal { is_electing: false, .. });
     if demand.client == Client::Other && loses_its_lease && !wants_no_leader {
@@ -169,11 +189,11 @@ fn as_etcd(contact: Contact, demand: Demand) -> Route {
 
 #[cfg(test)]
 mod tests {
-    use super::Client::{Embedded, Go, Other};
+    use super::Client::{Embedded, Go, Go34, Other};
     use super::Contact::{CutOff, InTouch, Leaderless, Lost};
     use super::Need::{Login, Nothing, Quorum, Stream};
     use super::Others::{Declined, Exhausted, Untried};
-    use super::ReplicaState::{Absent, Fit, OutOfService, Slow, Unfit};
+    use super::ReplicaState::{Absent, Fit, Full, OutOfService, Slow, Unfit};
     use super::Route::{Elsewhere, Here, LastResort, Wait};
     use super::*;
 
@@ -209,6 +229,7 @@ mod tests {
             // 2. A fit replica.
             (Unfit, InTouch, new(Other, Quorum), Untried, Elsewhere),
             (Unfit, InTouch, new(Other, Nothing), Untried, Elsewhere),
+            (Full, Lost, hasleader(Other, Nothing), Untried, Elsewhere),
             (Unfit, InTouch, accepted(new(Embedded, Stream)), Untried, Elsewhere),
             (Unfit, InTouch, accepted(new(Other, Stream)), Untried, Elsewhere),
             (Slow, InTouch, new(Other, Stream), Untried, Elsewhere),
@@ -222,6 +243,7 @@ mod tests {
             // 3. Any replica that can serve at all.
             (Unfit, InTouch, hasleader(Go, Quorum), Declined, Here),
             (Unfit, Lost, new(Go, Nothing), Declined, Here),
+            (Full, Lost, hasleader(Other, Nothing), Declined, Here),
             (Fit, InTouch, accepted(new(Go, OVERDUE_RENEWAL)), Declined, Here),
             (Absent, InTouch, new(Go, Quorum), Declined, LastResort),
             (Absent, Lost, new(Go, Nothing), Declined, LastResort),
@@ -233,6 +255,9 @@ mod tests {
             (Fit, CutOff, hasleader(Go, Nothing), Declined, NO_LEADER),
             (Fit, Leaderless, hasleader(Go, Login), Declined, Wait),
             (Fit, Lost, hasleader(Go, Login), Declined, SEND_AWAY),
+            (Fit, Lost, hasleader(Go34, Login), Declined, Route::Refuse(Refusal::CutOff)),
+            (Fit, CutOff, new(Go34, Quorum), Declined, SEND_AWAY),
+            (Full, Lost, new(Go, Quorum), Declined, SEND_AWAY),
             (Fit, Leaderless, hasleader(Go, Stream), Declined, Wait),
             (Fit, CutOff, hasleader(Go, Stream), Declined, SEND_AWAY),
             (Fit, CutOff, accepted(hasleader(Go, RENEWAL)), Declined, SEND_AWAY),

@@ -26,7 +26,7 @@ use forward::Forward;
 use http::{HeaderName, HeaderValue, Request, Response};
 use origin::Hop;
 pub(super) use origin::Origin;
-use plan::call_timeout;
+use plan::{call_timeout, refusal_status};
 use quorate_core::MemberId;
 use quorate_endpoint::Backoff;
 use quorate_node::budget::Charge;
@@ -196,7 +196,7 @@ async fn search(
         let location = locate(shared, plan.method, &origin.keyspace, origin.hop.is_some()).await?;
         let is_kept_here = matches!(location, Location::Here(_)) && plan.others == Others::Declined;
         let route = location.route(shared, &plan, demand, if is_kept_here { Others::Declined } else { tried });
-        if route == Route::Refuse(Refusal::SendAway) {
+        if matches!(route, Route::Refuse(Refusal::SendAway | Refusal::CutOff)) {
             tokio::time::sleep(SEND_AWAY_DELAY).await;
         }
         match (route, location) {
@@ -204,9 +204,9 @@ async fn search(
                 return Ok(Routed::here(system, origin, call.into_local().into(), None));
             }
             (Route::Refuse(refusal), Location::Here(system)) => {
-                return Ok(Routed::here(system, origin, call.into_local().into(), Some(plan.refusal_status(refusal))));
+                return Ok(Routed::here(system, origin, call.into_local().into(), Some(refusal_status(refusal))));
             }
-            (Route::Refuse(refusal), Location::Elsewhere(_)) => return Err(plan.refusal_status(refusal)),
+            (Route::Refuse(refusal), Location::Elsewhere(_)) => return Err(refusal_status(refusal)),
             (Route::Elsewhere | Route::LastResort, _) if origin.hop.is_some() => {
                 return Ok(decline(origin, call.into_local()));
             }

@@ -31,8 +31,6 @@ pub struct Plan {
     pub began: Instant,
     /// Whether it has waited here for a quorum. Its request then no longer tells whether it needs one: its token may.
     pub was_withdrawn: bool,
-    /// Whether it is a login by the Go client of etcd 3.4, which dials one endpoint at a time for that.
-    is_pinned_login: bool,
 }
 
 impl Plan {
@@ -40,10 +38,13 @@ impl Plan {
     pub(in crate::grpc) fn new(method: Method, headers: &HeaderMap, hop: Option<&Hop>) -> Self {
         let now = Instant::now();
         let is_last_resort = hop.is_some_and(|hop| hop.is_last_resort);
-        let api_minor = client_api_minor(headers);
         let demand = Demand {
             need: need_of(method),
-            client: if api_minor.is_some() { Client::Go } else { Client::Other },
+            client: match client_api_minor(headers) {
+                Some(..5) => Client::Go34,
+                Some(_) => Client::Go,
+                None => Client::Other,
+            },
             requires_leader: headers.get(REQUIRES_LEADER_HEADER).is_some_and(|value| value == "true"),
             is_accepted: false,
         };
@@ -54,18 +55,7 @@ impl Plan {
             has_alternative: hop.is_some() && !is_last_resort,
             began: hop.and_then(|hop| now.checked_sub(hop.waited())).unwrap_or(now),
             was_withdrawn: false,
-            is_pinned_login: method == Method::Authenticate && api_minor.is_some_and(|minor| minor < 5),
         }
-    }
-
-    /// What the client is told if nobody here can serve this call.
-    pub(super) fn refusal_status(&self, refusal: Refusal) -> Status {
-        // The client would repeat it here a hundred times. After any other error it tries its next endpoint, but one of
-        // etcd's own texts from the last endpoint would end its watches.
-        if refusal == Refusal::SendAway && self.is_pinned_login {
-            return Status::unavailable("quorate: this member is cut off from its leader");
-        }
-        refusal_status(refusal)
     }
 
     /// The demand of the call, given its request if that has been read.
@@ -122,6 +112,7 @@ fn works_without_quorum(method: Method, message: &[u8]) -> bool {
 pub(super) fn refusal_status(refusal: Refusal) -> Status {
     match refusal {
         Refusal::SendAway => Status::unavailable(SEND_AWAY),
+        Refusal::CutOff => Status::unavailable("quorate: this member is cut off from its leader"),
         Refusal::NoLeader => status(Error::NoLeader),
         Refusal::ConnectionLost => status(Error::TimeoutConnectionLost),
     }
@@ -131,19 +122,6 @@ pub(super) fn refusal_status(refusal: Refusal) -> Status {
 mod tests {
     use super::*;
     use quorate_proto::etcdserverpb as pb;
-
-    #[test]
-    fn a_client_that_dials_one_endpoint_for_its_login_is_not_made_to_repeat_it_there() {
-        for (method, version, is_repeated) in
-            [(Method::Authenticate, "3.4", false), (Method::Authenticate, "3.5", true), (Method::Put, "3.4", true)]
-        {
-            let mut headers = HeaderMap::new();
-            headers.insert("client-api-version", http::HeaderValue::from_static(version));
-            let refusal = Plan::new(method, &headers, None).refusal_status(Refusal::SendAway);
-            assert_eq!(refusal.code(), tonic::Code::Unavailable);
-            assert_eq!(refusal.message() == SEND_AWAY, is_repeated, "{method:?} of {version}");
-        }
-    }
 
     #[test]
     fn only_a_request_that_says_so_works_without_a_quorum() {
