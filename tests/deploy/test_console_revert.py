@@ -32,7 +32,8 @@ from harness.process import run, wait_for
 
 pytestmark = CHROMIUM
 
-ALIVE, ENDED = 1, 2
+ALIVE = 1
+ENDED = 2
 # Each key at the point, and now. A value is its text and its lease.
 THEN = {"same": "old", "changed": "old", "changed2": "old", "deleted": "old", "emptied": "old", "empty": ""}
 THEN |= {"leased": ("old", ALIVE), "expired": ("old", ENDED), "leased-now": "old", "deep/er/deleted": "old"}
@@ -179,7 +180,9 @@ def test_a_compacted_deletion_is_undone_from_s3(page, daemons, work, monkeypatch
 @pytest.fixture
 def kube_api(member, daemons, work):
     """Starts an API server on `member`, and returns a function that calls it."""
-    key, tokens, certificates = work / "service-accounts.key", work / "tokens.csv", work / "apiserver"
+    key = work / "service-accounts.key"
+    tokens = work / "tokens.csv"
+    certificates = work / "apiserver"
     run("openssl", "genrsa", "-out", key, "2048")
     tokens.write_text("admin,admin,admin,system:masters\n")
     daemons.start(
@@ -211,7 +214,8 @@ def test_an_api_server_reads_objects_after_an_edit_and_a_revert(page, member, ku
     def listed():
         return {item["metadata"]["name"]: item["data"]["mode"] for item in kube_api(path)["items"]}
 
-    path, prefix = "namespaces/default/configmaps", "/registry/configmaps/default/"
+    path = "namespaces/default/configmaps"
+    prefix = "/registry/configmaps/default/"
     for name in "ab":
         kube_api(path, {"metadata": {"name": name}, "data": {"mode": "fast"}})
     visit(page, member, f"edit/{prefix}a")

@@ -110,7 +110,8 @@ def test_a_page_behind_the_sign_in_form_has_no_watch(page, member):
 
 @pytest.mark.parametrize("credential", ["password", pytest.param("certificate", marks=pytest.mark.slow)])
 def test_signing_out_of_ui_does_not_bring_back_its_user(page, daemons, work, credential):
-    flags, tls = [], []
+    flags = []
+    tls = []
     if credential == "certificate":
         flags, tls = certificates(work)
         flags += ["--client-cert-auth", f"--trusted-ca-file={work}/certs/ca.crt"]

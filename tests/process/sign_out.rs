@@ -64,7 +64,8 @@ async fn every_member_refuses_the_token_although_one_is_down_and_after_a_restart
     // The first member has to learn the version of the others.
     eventually("a revocation", async || sign_out(&cluster, &sign_in(&cluster).await).await).await;
     cluster.terminate(2).await;
-    let (kept, revoked) = (sign_in(&cluster).await, sign_in(&cluster).await);
+    let kept = sign_in(&cluster).await;
+    let revoked = sign_in(&cluster).await;
     assert!(sign_out(&cluster, &revoked).await);
 
     cluster.restart(2);
@@ -137,7 +138,8 @@ mod slow {
             ClusterSpec::new(3).quorate_flag("--wal-segment-bytes=65536").quorate_flag("--wal-keep-bytes=131072");
         let Some(mut cluster) = start(spec).await else { return };
         eventually("a revocation", async || sign_out(&cluster, &sign_in(&cluster).await).await).await;
-        let (kept, revoked) = (sign_in(&cluster).await, sign_in(&cluster).await);
+        let kept = sign_in(&cluster).await;
+        let revoked = sign_in(&cluster).await;
         let lagging = 2;
         let create = WatchCreateRequest { key: bytes("k"), ..WatchCreateRequest::default() };
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
@@ -169,7 +171,8 @@ async fn write_the_fixture() {
         return;
     }
     let Some(mut cluster) = start(old_data::spec(FIXTURE, Engines::Redb)).await else { return };
-    let (kept, revoked) = (sign_in(&cluster).await, sign_in(&cluster).await);
+    let kept = sign_in(&cluster).await;
+    let revoked = sign_in(&cluster).await;
     assert!(sign_out(&cluster, &revoked).await);
     // Before the engine's next flush, so that a start replays all three entries.
     cluster.kill9(0);

@@ -7,17 +7,16 @@ use std::sync::LazyLock;
 use anyhow::{Context, Result, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use bytes::{Buf, BufMut, Bytes};
+use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
 use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage, Kind, MessageDescriptor, MethodDescriptor, Value as Field};
+use quorate_client::codec::{Encoded, Verbatim};
 use serde_json::Value;
 use tokio::net::TcpStream;
-use tonic::Status;
-use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
 use super::site::Site;
 use crate::connection::Connection;
@@ -110,47 +109,10 @@ impl Grpc {
         let mut client = tonic::client::Grpc::with_origin(self.connection.clone(), self.connection.origin())
             .max_decoding_message_size(usize::MAX);
         client.ready().await?;
-        let mut responses = client.streaming(request, path, Undecoded).await?.into_inner();
+        let mut responses = client.streaming(request, path, Encoded(|| Verbatim)).await?.into_inner();
         let first = responses.message().await?.context("the call ended without a response")?;
         while !is_endless && responses.message().await?.is_some() {}
         Ok(first)
-    }
-}
-
-/// Passes messages as bytes.
-struct Undecoded;
-
-impl Codec for Undecoded {
-    type Encode = Bytes;
-    type Decode = Bytes;
-    type Encoder = Undecoded;
-    type Decoder = Undecoded;
-
-    fn encoder(&mut self) -> Undecoded {
-        Undecoded
-    }
-
-    fn decoder(&mut self) -> Undecoded {
-        Undecoded
-    }
-}
-
-impl Encoder for Undecoded {
-    type Item = Bytes;
-    type Error = Status;
-
-    fn encode(&mut self, message: Bytes, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        buffer.put(message);
-        Ok(())
-    }
-}
-
-impl Decoder for Undecoded {
-    type Item = Bytes;
-    type Error = Status;
-
-    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
-        Ok(Some(buffer.copy_to_bytes(buffer.remaining())))
     }
 }
 

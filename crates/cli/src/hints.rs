@@ -36,6 +36,8 @@ fn hint(message: &str, context: &Context, suggests_status: bool) -> Option<Strin
         for_permission(context)
     } else if let Some(advice) = for_limit(message) {
         advice
+    } else if message.contains("strconv.ParseUint") && message.contains("invalid syntax") {
+        "if you meant a member's name, no member has it. `quorate member list` shows the names and IDs".to_owned()
     } else {
         let (advice, next_step) = for_connection(message, context)?;
         if suggests_status && !next_step.is_empty() { format!("{advice}. {next_step}") } else { advice.to_owned() }
@@ -96,13 +98,19 @@ fn for_connection(message: &str, context: &Context) -> Option<(&'static str, &'s
         "DNS is slow or silent. Check the name servers in /etc/resolv.conf, or raise --command-timeout"
     } else if has("No route to host") || has("Network is unreachable") {
         "check the address, and that no firewall blocks the member's client port"
-    } else if has("connection attempt timed out") {
+    } else if has("timed out in the TLS handshake") || has("timed out while waiting for the server's first response") {
         return Some((
-            "check the address and any firewall. A member that has just started accepts no clients until it has a \
-             quorum, or while it is the rival in a split brain",
+            "the port is open, but the member does not respond. It may be frozen, or at its limit on connections. A \
+             member that has just started accepts no clients until it has a quorum, or while it is the rival in a \
+             split brain",
             "Run `quorate status`",
         ));
-    } else if has("closed the connection during the TLS handshake") || has("does not speak TLS") {
+    } else if has("connection attempt timed out") {
+        return Some(("check the address and any firewall", "Run `quorate status`"));
+    } else if has("closed the connection during the TLS handshake") {
+        "the server may not use TLS. Try http:// without --cacert and --cert. If it does, it may be at its limit on \
+         connections"
+    } else if has("does not speak TLS") {
         "the server may not use TLS. Try http:// without --cacert and --cert"
     } else if has("closed the connection during the HTTP/2 handshake") || has("Connection reset by peer") {
         "the server may not agree on TLS. If it uses TLS, try https:// with --cacert, and --cert and --key if it \
@@ -140,7 +148,8 @@ pub fn note_revision_jump(revision: Option<i64>) {
     if revision.is_none_or(|revision| revision > i64::from(i32::MAX)) {
         eprintln!(
             "Note: the revision jumps, so that no watcher skips writes unnoticed. A client that keeps revisions in 32 \
-             bits hangs or fails. For such clients, restore again with a smaller --bump-revision and --mark-compacted."
+             bits hangs or fails. For such clients, restore a snapshot or a backup with a smaller --bump-revision and \
+             --mark-compacted."
         );
     }
 }

@@ -15,7 +15,8 @@ pub(crate) fn decode<Resp: Message + Default + 'static>(response: Bytes) -> Resu
 }
 
 /// Sends requests that are already encoded, and reads the responses with the decoder that its function returns.
-pub(crate) struct Encoded<D>(pub(crate) fn() -> D);
+#[derive(Debug)]
+pub struct Encoded<D>(pub fn() -> D);
 
 impl<D: Decoder<Item: Send, Error = Status> + Send + 'static> Codec for Encoded<D> {
     type Encode = Bytes;
@@ -33,7 +34,8 @@ impl<D: Decoder<Item: Send, Error = Status> + Send + 'static> Codec for Encoded<
 }
 
 /// Passes on the bytes of a message.
-pub(crate) struct Verbatim;
+#[derive(Debug)]
+pub struct Verbatim;
 
 impl Encoder for Verbatim {
     type Item = Bytes;

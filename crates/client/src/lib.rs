@@ -47,7 +47,8 @@ mod auth;
 mod browse;
 mod client;
 mod cluster;
-mod codec;
+#[doc(hidden)]
+pub mod codec;
 mod comparison;
 mod connection;
 mod connector;

@@ -108,11 +108,11 @@ impl Incident {
 pub const INCIDENTS: &[Incident] = &[
     incident!(nothing, "Nothing happens").sick(),
     incident!(leader_killed = kill(Leader), "The leader is killed").reported_as("is down").in_summary(),
-    incident!(leader_cut_off = cut_off(Leader), "The leader loses its peers").reported_as("no leader").in_summary(),
+    incident!(leader_cut_off = cut_off(Leader), "The leader loses its peers").reported_as("is cut off").in_summary(),
     incident!(leader_small_mtu = drop_large_packets(Leader), "The leader's path drops large packets")
         .reported_as("large packets").in_summary(),
     incident!(leader_port_blocked = block_peer_port(Leader), "The leader's peer port is blocked")
-        .reported_as("no leader").sick(),
+        .reported_as("is cut off").sick(),
     incident!(leader_lossy = lose_packets(Leader), "The leader loses a fifth of its packets")
         .reported_as("loses packets").sick(),
     incident!(leader_distant = move_away(Leader), "The leader is suddenly 200 ms away")
@@ -125,17 +125,17 @@ pub const INCIDENTS: &[Incident] = &[
     incident!(leader_full = fill_disk(Leader), "The leader's disk is full").with(Equipment::Disks).reported_as("disk"),
     incident!(leader_frozen = freeze(Leader), "The leader freezes").reported_as("is down").sick(),
     incident!(follower_killed = kill(Follower), "A follower is killed").reported_as("is down"),
-    incident!(follower_cut_off = cut_off(Follower), "A follower loses its peers").reported_as("no leader").in_summary(),
+    incident!(follower_cut_off = cut_off(Follower), "A follower loses its peers").reported_as("is cut off").in_summary(),
     incident!(follower_mute = drop_sent_packets(Follower), "A follower hears its peers, but cannot answer")
-        .reported_as("no leader").sick(),
+        .reported_as("is cut off").sick(),
     incident!(follower_deaf = drop_received_packets(Follower), "A follower reaches its peers, but hears nothing")
-        .reported_as("no leader").sick(),
+        .reported_as("is cut off").sick(),
     incident!(link_cut = cut_link_to_leader(Follower), "A follower loses its link to the leader")
-        .reported_as("no leader").sick(),
+        .reported_as("is cut off").sick(),
     incident!(follower_small_mtu = drop_large_packets(Follower), "A follower's path drops large packets")
         .reported_as("large packets").sick(),
     incident!(follower_port_blocked = block_peer_port(Follower), "A follower's peer port is blocked")
-        .reported_as("no leader").sick(),
+        .reported_as("is cut off").sick(),
     incident!(short_outages = interrupt_links(Follower), "A follower's links are down for 2.5 s, three times").sick(),
     incident!(follower_slow_disk = slow_syncs(Follower), "A follower's fsyncs take 3 s").reported_as("fsync").sick(),
     incident!(follower_full = fill_disk(Follower), "A follower's disk is full")
@@ -145,24 +145,26 @@ pub const INCIDENTS: &[Incident] = &[
         .with(Equipment::GrpcProxy).reported_as("is down").sick(),
     incident!(frozen_behind_gateway = freeze(Follower), "A follower freezes behind `gateway`")
         .with(Equipment::Gateway).reported_as("is down").sick(),
-    incident!(restart_cut_off = restart_cut_off(Follower), "A follower restarts without its peers"),
+    incident!(restart_cut_off = restart_cut_off(Follower), "A follower restarts without its peers")
+        .reported_as(""),
     incident!(watches_resume, "A follower is killed after 10,000 pods were written"),
     incident!(rolling_restart, "A rolling restart"),
     incident!(standby, "A rolling restart beside a standby").with(Equipment::Autopilot),
     incident!(member_replaced, "A member is replaced"),
-    incident!(all_restart, "All restart, and one is unreachable"),
-    incident!(name_server_silent, "All restart, and a name server is silent").with(Equipment::PeerNames),
+    incident!(all_restart, "All restart, and one is unreachable").reported_as(""),
+    incident!(name_server_silent, "All restart, and a name server is silent").with(Equipment::PeerNames)
+        .reported_as(""),
     incident!(quorum_lost, "The quorum is lost, and writes pile up").reported_as("quorum"),
     incident!(quorum_lost_longer, "The same, for 25 s").reported_as("quorum"),
     incident!(restored_twice, "The cluster is restored twice")
         .on(&[Target::Etcd, Target::Default, Target::Keyspace]).with(Equipment::Backup),
     incident!(put_burst, "100 puts of 1 MB at once"),
     incident!(get_burst, "3,000 gets of 100 KB at once"),
-    incident!(overload, "Three times the load that it carries"),
-    incident!(rate_limit, "Another client exceeds the rate limit").on(NAMED),
+    incident!(overload, "Three times the load that it carries").reported_as("overloaded"),
+    incident!(rate_limit, "Another client exceeds the rate limit").on(NAMED).reported_as("rate of calls"),
     incident!(keyspace_moves, "The keyspace moves").on(NAMED),
-    incident!(neighbour_floods, "Another keyspace is flooded").on(QUORATE),
-    incident!(backup_hangs, "The backup's store hangs").on(QUORATE).with(Equipment::Backup),
+    incident!(neighbour_floods, "Another keyspace is flooded").on(QUORATE).reported_as("overloaded"),
+    incident!(backup_hangs, "The backup's store hangs").on(QUORATE).with(Equipment::Backup).reported_as("backup"),
 ];
 
 /// The control: what the applications suffer from the machine alone.

@@ -222,7 +222,8 @@ mod nightly {
 
         #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
         async fn a_member_that_is_full_of_keys_restarts_and_compacts() {
-            let (port, caller) = (Port::Plain, Caller::Anyone);
+            let port = Port::Plain;
+            let caller = Caller::Anyone;
             let trial = Trial { row: "long-keys", port, caller, memory_mib: 128, duration: WAIT_TIMEOUT };
             let Some(tally) = trial.run().await.unwrap() else { return };
             assert!(tally.has_met_nospace(), "the keys did not reach the limit");

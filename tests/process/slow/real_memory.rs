@@ -73,7 +73,8 @@ mod nightly {
         let spec = ClusterSpec::new(3).on(engines).with_memory_limit(128).flag("--wal-keep-bytes=131072");
         let Some(mut cluster) = Cluster::start(spec.flag("--wal-segment-bytes=1048576")).await else { return };
         let leader = cluster.wait_leader().await;
-        let (client, lagging) = (cluster.client(leader), (leader + 1) % 3);
+        let client = cluster.client(leader);
+        let lagging = (leader + 1) % 3;
         for _ in 0..BATCHES_BEFORE_THE_LIMIT {
             client.kv().txn(new_keys()).await.expect("new keys");
         }

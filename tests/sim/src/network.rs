@@ -125,7 +125,8 @@ impl Network {
     /// Connects `machines` machines, with every link initially set to `link`.
     pub fn new(machines: usize, link: &Link, random: Random) -> Network {
         let links = vec![vec![link.clone(); machines]; machines];
-        let (listeners, hosts) = Default::default();
+        let listeners = BTreeMap::new();
+        let hosts = BTreeMap::new();
         let pipes = Vec::new();
         let wire = TraceHash::default();
         let dns = vec![Vec::new(); machines];

@@ -74,6 +74,8 @@ causes! {
     MemberDown = "member_down", Member, USE_ANOTHER;
     /// A member runs, but has not opened its data yet.
     MemberStarting = "member_starting", Member, USE_ANOTHER;
+    /// A member has no contact with the leader that the others have.
+    MemberCutOff = "member_cut_off", Member, "its clients' calls are forwarded, or fail";
     /// A member is cut off, and runs at other peer URLs than the stored ones.
     MemberMoved = "member_moved", Member, USE_ANOTHER;
     /// The old ID of a member that has rejoined is still listed.

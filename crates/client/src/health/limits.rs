@@ -1,7 +1,7 @@
 //! Findings about limits, from their [descriptions](quorate_proto::limit). Each limit gives at most one finding, which
 //! names the member or the keyspaces that are closest to it.
 
-use quorate_proto::limit::{Kind, Limit, WARNING_PERCENT, fullest};
+use quorate_proto::limit::{Kind, Limit, NOTE_PERCENT, WARNING_PERCENT, fullest};
 use quorate_proto::quorate_v1::{KeyspaceStatus, LimitUsage, MemberReportResponse};
 
 use super::evaluate::Evaluator;
@@ -80,16 +80,22 @@ impl Evaluator<'_> {
         let is_upgrading = reports.any(|report| report.limits.is_empty());
         let severity = if stops_work && !is_upgrading { Severity::Warning } else { Severity::Ok };
         let name = format!("the limit on {}{}", description.resource, details(usage));
-        let (cause, problem, impact) = if !usage.is_reached {
-            let problem = format!("used {}% of {name}, at which {}", usage.percent(), description.impact);
-            (Cause::LimitNear, problem, "")
-        } else if usage.max > 0 && usage.used >= usage.max || limit.raises_alarm() {
-            (Cause::LimitReached, format!("reached {name}"), description.impact)
+        let is_full = usage.max > 0 && usage.used >= usage.max || limit.raises_alarm();
+        let problem = if !usage.is_reached {
+            format!("used {}% of {name}, at which {}", usage.percent(), description.impact)
+        } else if is_full {
+            format!("reached {name}")
+        } else if limit == Limit::Rate {
+            format!("delayed or rejected calls within the last minute at {name}")
         } else {
-            (Cause::LimitReached, format!("rejected calls within the last minute at {name}"), description.impact)
+            format!("rejected calls within the last minute at {name}")
         };
+        let has_recovered = description.kind == Kind::Capacity && !is_full && usage.percent() < NOTE_PERCENT;
+        let cause = if usage.is_reached { Cause::LimitReached } else { Cause::LimitNear };
         let finding = self.add(severity, cause, format!("{subject_has} {problem}"), usage.remedy());
-        finding.impact = impact;
+        if usage.is_reached && !has_recovered {
+            finding.impact = description.impact;
+        }
         finding.member = member;
         finding.keyspaces = names_of(keyspaces);
     }

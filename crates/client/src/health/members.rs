@@ -86,6 +86,11 @@ impl Evaluator<'_> {
                 Cause::MemberUnfit,
                 "Repair its disk or its network. The other members serve and lead in its place until then",
             )
+        } else if matches!(&member.errors[..], [only] if MemberError::parse(only) == MemberError::NoLeader) {
+            let remedy =
+                "Check the firewalls and routes between its peer port and the other members', in both directions";
+            let problem = "is cut off: it has no leader, although the other members have one".to_owned();
+            return self.flag(Severity::Warning, Cause::MemberCutOff, member.label(), problem, remedy);
         } else {
             (Cause::MemberError, "Check its log and its connection to the leader")
         };

@@ -374,7 +374,7 @@ impl Node {
     /// Counts a request that the rate limit has delayed or rejected. Only the server calls it.
     #[doc(hidden)]
     pub fn count_throttled_request(&self) {
-        self.default.replica.rate_limit.throttled.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+        self.default.replica.rate_limit.count_throttled();
     }
 
     /// Counts watch responses that the server has sent, and waits until the keyspace's share of the member allows more.

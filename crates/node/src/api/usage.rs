@@ -59,7 +59,7 @@ impl Node {
     /// The limits of this handle's replica.
     #[doc(hidden)]
     pub fn limits(&self) -> Vec<LimitUsage> {
-        self.group().limits(self.config())
+        self.default.replica.limits(self.config())
     }
 
     /// Whether this handle's replica votes, but cannot acknowledge writes until it has received a snapshot.

@@ -191,19 +191,21 @@ async fn add(group: &Group, config: &Config, mut add: pb::MemberAdd) -> Result<O
 /// Transfers leadership to `target` if it is a voter or becomes one in time. Returns whether it is then the leader.
 /// Raft accepts any target and blocks writes until there is a new leader, which for a non-voter would be forever.
 pub(crate) async fn move_leader(group: &Group, target: MemberId, timeout: Duration) -> bool {
-    let moved = async {
+    let deadline = tokio::time::Instant::now() + timeout;
+    let is_voter = async {
         let mut backoff = Backoff::URGENT;
         loop {
             // Keep a concurrent change from removing the target's vote.
             let queued = group.changing.lock().await;
             if group.raft.voters_in_log().contains(&target) {
-                return group.transfer_leadership(target, timeout).await;
+                return queued;
             }
             drop(queued);
             backoff.wait().await;
         }
     };
-    tokio::time::timeout(timeout, moved).await.unwrap_or(false)
+    let Ok(_queued) = tokio::time::timeout_at(deadline, is_voter).await else { return false };
+    group.transfer_leadership(target, deadline.saturating_duration_since(tokio::time::Instant::now())).await
 }
 
 async fn remove(group: &Group, config: &Config, id: MemberId) -> Result<Option<u64>, Error> {

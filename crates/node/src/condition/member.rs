@@ -107,8 +107,7 @@ impl Symptom {
 
 impl Conditions {
     pub fn new(me: MemberId, election: Duration) -> Self {
-        let (syncs, state, gone) = Default::default();
-        Self { me, election, syncs, state, gone }
+        Self { me, election, syncs: Syncs::default(), state: Mutex::default(), gone: watch::Sender::default() }
     }
 
     /// The fault that all of this member's replicas share.

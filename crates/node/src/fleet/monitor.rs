@@ -39,8 +39,14 @@ pub(crate) struct Monitor {
 
 impl Monitor {
     pub fn new(replicas: &Arc<Replicas>, config: Arc<Settings>) -> Self {
-        let (unfit_leaders, handing_over, sampled, is_in_leader_zone) = Default::default();
-        Self { replicas: Arc::downgrade(replicas), config, unfit_leaders, handing_over, sampled, is_in_leader_zone }
+        Self {
+            replicas: Arc::downgrade(replicas),
+            config,
+            unfit_leaders: BTreeMap::new(),
+            handing_over: BTreeSet::new(),
+            sampled: BTreeSet::new(),
+            is_in_leader_zone: false,
+        }
     }
 
     /// Runs until the replicas are dropped.

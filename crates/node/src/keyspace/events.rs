@@ -16,6 +16,11 @@ impl Group {
         self.record_event(EventKind::Handover, event.detail(format!("to {}", Mention(successor))));
     }
 
+    pub(super) fn record_failed_handover(&self, successor: MemberId) {
+        let event = Event::info(format!("the handover by {} has failed", Mention(self.state.member)));
+        self.record_event(EventKind::Handover, event.detail(format!("{} did not take over", Mention(successor))));
+    }
+
     /// Call it before raising NOSPACE. `reason` follows "because".
     pub(super) fn record_no_space(&self, reason: impl Display) {
         let event = Event::critical(format!("{} raises NOSPACE, because {reason}", Mention(self.state.member)));

@@ -465,7 +465,11 @@ impl Group {
             }
         };
         let _ = tokio::time::timeout(timeout, moved).await;
-        self.role().leader == Some(target)
+        let has_moved = self.role().leader == Some(target);
+        if !has_moved {
+            self.record_failed_handover(target);
+        }
+        has_moved
     }
 
     /// The connections to the other members.

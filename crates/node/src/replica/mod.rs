@@ -31,7 +31,7 @@ use crate::keyspace::{Group, Resources};
 use crate::raft::{RaftMember, members_of};
 use parking_lot::Mutex;
 use quorate_core::{Alarm, AlarmKind, ClusterId};
-use quorate_proto::quorate_v1::KeyspaceSettings;
+use quorate_proto::quorate_v1::{KeyspaceSettings, LimitUsage};
 use rate_limit::RateLimit;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -96,6 +96,13 @@ impl Replica {
 
     pub fn kind(&self) -> KeyspaceKind {
         self.group.state.keyspace_id.kind()
+    }
+
+    /// Leaves out the limits that are turned off.
+    pub fn limits(&self, config: &Config) -> Vec<LimitUsage> {
+        let mut usages = self.group.limits(config);
+        usages.extend(self.rate_limit.usage());
+        usages
     }
 
     /// Whether its own state lets it serve clients. The catalog may still forbid it.

@@ -1,6 +1,8 @@
 //! Limits the rate of a replica's requests. Time comes from tokio, so that a simulation stays deterministic.
 
 use parking_lot::Mutex;
+use quorate_proto::limit::{Limit, RECENT};
+use quorate_proto::quorate_v1::LimitUsage;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -17,11 +19,24 @@ pub(crate) struct RateLimit {
     pub admitted: AtomicU64,
     /// The requests that had to wait, or were rejected.
     pub throttled: AtomicU64,
+    last_throttled: Mutex<Option<Instant>>,
 }
 
 impl RateLimit {
     pub(crate) fn set(&self, per_second: u32) {
         self.per_second.store(per_second, Relaxed);
+    }
+
+    /// Counts a request that has to wait, or is rejected.
+    pub fn count_throttled(&self) {
+        self.throttled.fetch_add(1, Relaxed);
+        *self.last_throttled.lock() = Some(Instant::now());
+    }
+
+    /// `None` if there is no limit.
+    pub fn usage(&self) -> Option<LimitUsage> {
+        let is_reached = self.last_throttled.lock().is_some_and(|time| time.elapsed() < RECENT);
+        (self.per_second.load(Relaxed) > 0).then(|| Limit::Rate.usage(0, 0, is_reached))
     }
 
     /// Counts a request if it is within the limit, and returns whether it is.

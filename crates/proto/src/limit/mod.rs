@@ -5,7 +5,7 @@
 mod rejection;
 mod usage;
 
-pub use usage::{NOTE_PERCENT, WARNING_PERCENT, fullest};
+pub use usage::{NOTE_PERCENT, RECENT, WARNING_PERCENT, fullest};
 
 /// How a limit fills, which decides when the health check reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,7 +87,7 @@ limits! {
         "Look for a client that leaks leases with `quorate lease list` and `quorate top`, or raise --max-leases";
     Watchers = "max-watchers", Capacity, Items, "watchers", "new watches are rejected",
         "Restart the client that leaks watches, spread the clients over the members, or raise --max-watchers";
-    Connections = "max-connections", Capacity, Items, "client connections", "new clients cannot connect",
+    Connections = "max-connections", Capacity, Items, "client connections", "new clients wait to connect",
         "Let clients reuse their connections. Or raise --max-connections, which the file limit and the memory also cap";
     Requests = "max-concurrent-requests", Capacity, Items, "open calls and streams", "new calls are rejected",
         "Find the client that keeps many calls open with `quorate top`, or raise --max-concurrent-requests";

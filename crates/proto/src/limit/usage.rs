@@ -4,12 +4,16 @@ use super::{Kind, Limit, Unit};
 use crate::quorate_v1::LimitUsage;
 use crate::state::Holder;
 use std::cmp::Reverse;
+use std::time::Duration;
 
 /// From this usage of a [capacity](Kind::Capacity), the health check gives a note.
 pub const NOTE_PERCENT: u64 = 80;
 
 /// From this usage, it warns.
 pub const WARNING_PERCENT: u64 = 90;
+
+/// A limit counts as reached for this long after it has rejected a call.
+pub const RECENT: Duration = Duration::from_secs(60);
 
 const HISTORY_REMEDY: &str = "Run `quorate compaction`, which discards the history that a revert needs, and set a \
                               shorter --auto-compaction-retention, or the keyspace's own. Or raise the limit";

@@ -130,7 +130,8 @@ impl Seat {
             table.evict();
         }
         table.arrivals += 1;
-        let (arrival, evicted) = (table.arrivals, CancellationToken::new());
+        let arrival = table.arrivals;
+        let evicted = CancellationToken::new();
         let seated = (budget.charge(Use::AnonymousCalls, 1), evicted.clone());
         table.calls.entry(remote).or_default().insert(arrival, seated);
         Arc::new(Self { budget: Arc::clone(budget), remote, arrival, evicted, charge: Mutex::default() })

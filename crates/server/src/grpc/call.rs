@@ -50,7 +50,8 @@ impl Call {
     ) -> Box<Self> {
         let method = plan.method;
         let body = std::mem::take(request.body_mut());
-        let (headers, extensions) = (request.headers(), request.extensions());
+        let headers = request.headers();
+        let extensions = request.extensions();
         let api_minor = client_api_minor(headers);
         shared.metrics.client_request(method.kind(), api_minor);
         let keyspace = selected.as_ref().map(|selected| selected.system.keyspace_name().to_owned());

@@ -36,7 +36,7 @@ fn of_member(shared: &SharedState, limit: Limit) -> Option<LimitUsage> {
     Some(match limit {
         Limit::Disk | Limit::Quota | Limit::StateMemory | Limit::Leases | Limit::Watchers | Limit::Rate => return None,
         Limit::Connections => {
-            let open = metrics.open_connections();
+            let open = metrics.connection_holders.total();
             let max = budgets.total.cap(Use::BoundConnections) as u64;
             metrics.connection_holders.attribute(DEFAULT_KEYSPACE, limit.usage(open, max, open >= max))
         }

@@ -119,7 +119,8 @@ async fn serve_boxed(shared: Arc<SharedState>, mut request: BoxedRequest, counte
                 Err(failure) => return reject(*request, &failure),
             }
         }
-        let (mut selected, mut refused) = (None, None);
+        let mut selected = None;
+        let mut refused = None;
         if let Some(origin) = &origin {
             // Boxed so that it does not enlarge the future of calls to the default keyspace.
             match Box::pin(routing::route(&shared, plan, origin, request, &mut slot)).await {

@@ -12,12 +12,13 @@ use crate::request::connection::{Connection, Remote, Scope};
 use crate::request::limits::{Account, connections_max};
 use crate::request::readiness::Readiness;
 use crate::telemetry::close::CloseReason;
+use crate::telemetry::holders::Holding;
 use crate::transport::listener::{ListenSocket, Listener, PROBE_CONNECTIONS_MAX, Serves, TlsMode, configure_socket};
 use crate::transport::{self, ConnectionPermit, Stream, Transport, finish_handshake, poll_on_wake};
 use futures::FutureExt;
 use quorate_endpoint::Backoff;
 use quorate_node::budget::{Charge, Use};
-use quorate_node::env;
+use quorate_node::{DEFAULT_KEYSPACE, env};
 use quorate_tls::{Accepted, Revocable};
 use std::io;
 use std::net::SocketAddr;
@@ -43,6 +44,8 @@ const LOGIN_GRACE: Duration = Duration::from_secs(2);
 /// What a connection holds from the moment that it is accepted.
 struct Place {
     permit: OwnedSemaphorePermit,
+    /// `None` for a probe or a tunnel, which `--max-connections` does not count.
+    holding: Option<Holding>,
     account: Arc<Account>,
 }
 
@@ -207,7 +210,11 @@ impl Acceptor {
         let remote = peer.remote;
         let is_client = Arc::ptr_eq(permit.semaphore(), &self.connections);
         let account = Arc::new(Account::default());
-        let place = Place { permit, account: Arc::clone(&account) };
+        let mut holding = is_client.then(|| self.gate.metrics.connection_holders.holding(DEFAULT_KEYSPACE, remote));
+        if let Some(holding) = &mut holding {
+            holding.add();
+        }
+        let place = Place { permit, holding, account: Arc::clone(&account) };
         let served = match tls {
             TlsMode::Off => acceptor.connection(stream, peer, serves, place).boxed(),
             TlsMode::Required(tls) => acceptor.serve_tls(stream, tls, peer, serves, place).boxed(),
@@ -295,9 +302,9 @@ impl Acceptor {
     }
 
     async fn connection(self, stream: Box<dyn Stream>, peer: Connection, serves: Serves, place: Place) {
-        let Place { permit, account } = place;
+        let Place { permit, holding, account } = place;
         // Held here as well, because the socket lingers after the dispatcher is dropped.
-        let permit = Arc::new(ConnectionPermit::new(Arc::clone(&self.gate.metrics), peer.remote, permit));
+        let permit = Arc::new(ConnectionPermit::new(Arc::clone(&self.gate.metrics), holding, permit));
         let remote = peer.remote;
         let closes = &self.gate.metrics.closes;
         if let Some(shared) = self.gate.shared() {

@@ -138,7 +138,8 @@ fn respond(node: &Node, usage: Usage) {
         return;
     }
     budget.set_short(!was_short);
-    let (used_mib, memory_mib) = (usage.used_bytes >> 20, usage.memory_bytes >> 20);
+    let used_mib = usage.used_bytes >> 20;
+    let memory_mib = usage.memory_bytes >> 20;
     if was_short {
         tracing::info!(used_mib, memory_mib, "memory is available again");
     } else {

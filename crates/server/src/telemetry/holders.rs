@@ -25,12 +25,17 @@ impl Holders {
         Holding { holders: self.clone(), client: (keyspace.into(), address), count: 0 }
     }
 
+    /// What all clients of all keyspaces hold.
+    pub fn total(&self) -> u64 {
+        self.0.lock().values().sum()
+    }
+
     /// Adds the keyspace's largest holder to `usage`.
     pub fn attribute(&self, keyspace: &str, usage: LimitUsage) -> LimitUsage {
         let counts = self.0.lock();
         let of_keyspace = counts.range((Box::from(keyspace), None)..).take_while(|((name, _), _)| **name == *keyspace);
         let Some(((_, address), count)) = of_keyspace.max_by_key(|(_, count)| **count) else { return usage };
-        let name = address.map_or_else(|| Remote::Unix.to_string(), |address| address.to_string());
+        let name = address.map_or_else(|| "on a Unix socket".to_owned(), |address| address.to_string());
         let used = usage.used;
         usage.held_by(Holder::Client, &name, *count, used)
     }

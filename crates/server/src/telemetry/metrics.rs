@@ -256,7 +256,7 @@ impl Metrics {
 
     /// Whether `limit` has rejected a call within the last minute.
     pub fn has_rejected_recently(&self, limit: Limit) -> bool {
-        self.last_rejection[limit as usize].lock().is_some_and(|time| time.elapsed() < Duration::from_secs(60))
+        self.last_rejection[limit as usize].lock().is_some_and(|time| time.elapsed() < quorate_proto::limit::RECENT)
     }
 
     /// The number of open client connections.

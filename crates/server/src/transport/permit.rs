@@ -1,9 +1,7 @@
 //! Counts a connection against `--max-connections`.
 
-use crate::request::connection::Remote;
 use crate::telemetry::holders::Holding;
 use crate::telemetry::metrics::Metrics;
-use quorate_node::DEFAULT_KEYSPACE;
 use std::sync::Arc;
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -13,16 +11,14 @@ use tokio::sync::OwnedSemaphorePermit;
 /// extension.
 pub struct ConnectionPermit {
     metrics: Arc<Metrics>,
-    _holding: Holding,
+    _holding: Option<Holding>,
     _permit: OwnedSemaphorePermit,
 }
 
 impl ConnectionPermit {
-    /// Counts the connection as open until it is dropped.
-    pub fn new(metrics: Arc<Metrics>, remote: Remote, permit: OwnedSemaphorePermit) -> Self {
+    /// Counts the connection as open until it is dropped. Only a client's connection has a `holding`.
+    pub fn new(metrics: Arc<Metrics>, holding: Option<Holding>, permit: OwnedSemaphorePermit) -> Self {
         metrics.connections_accepted.increment();
-        let mut holding = metrics.connection_holders.holding(DEFAULT_KEYSPACE, remote);
-        holding.add();
         Self { metrics, _holding: holding, _permit: permit }
     }
 }

@@ -366,7 +366,8 @@ async fn a_watch_ends_when_its_user_loses_the_right_to_it() {
 #[tokio::test]
 async fn signing_out_ends_one_token_and_its_streams() {
     let server = TestServer::with_users(&[]).await;
-    let (revoked, other) = (server.token("ann").await, server.token("ann").await);
+    let revoked = server.token("ann").await;
+    let other = server.token("ann").await;
     let mut ended = server.open_watch(Some(&revoked), "a/1").await;
     let mut continued = server.open_watch(Some(&other), "a/1").await;
     let mut session = SessionClient::new(server.channel().await);

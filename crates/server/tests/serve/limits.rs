@@ -3,12 +3,15 @@
 use crate::harness::{TestServer, http, outcome, start};
 use futures::future::try_join_all;
 use prost::Message;
+use quorate_client::health::{Cause, Finding, Scope, Thresholds, evaluate};
+use quorate_client::{Client, ConnectOptions};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::auth_client::AuthClient;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::watch_client::WatchClient;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
+use quorate_proto::limit::Limit;
 use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -25,7 +28,7 @@ fn put(bytes: usize) -> pb::PutRequest {
     pb::PutRequest { key: "a".into(), value: vec![0; bytes].into(), ..Default::default() }
 }
 
-/// Asserts that the rejection has this code and message, names the flag, and is counted in the metrics.
+/// Asserts that the rejection has this code and message, names the flag, and shows in the metrics and the health check.
 async fn assert_rejected<T>(server: &TestServer, outcome: Result<T, Status>, code: Code, text: &str, flag: &str) {
     let Err(rejection) = outcome else { panic!("--{flag}: the request succeeded") };
     assert_eq!((rejection.code(), rejection.message()), (code, text), "--{flag}");
@@ -39,6 +42,18 @@ async fn assert_counted(server: &TestServer, flag: &str) {
     let name = format!("quorate_requests_refused_total{{limit=\"{flag}\"}} ");
     let count = metrics.lines().find_map(|line| line.strip_prefix(&name)).expect("the metric");
     assert_ne!(count, "0", "--{flag}");
+    assert!(metrics.contains(&format!("\nquorate_limit_reached{{limit=\"{flag}\"}} 1\n")), "--{flag}");
+
+    let mut options = ConnectOptions::new().timeout(WAIT_TIMEOUT);
+    if server.server.node().auth().enabled() {
+        options = options.user("root", "x");
+    }
+    let client = Client::connect([&server.address], options).await.unwrap();
+    let findings = evaluate(&client.observe_health(Scope::Cluster).await.unwrap(), &Thresholds::default()).findings;
+    let description = Limit::parse(flag).unwrap().description();
+    let names_limit = |finding: &Finding| finding.message.contains(description.resource);
+    assert!(findings.iter().all(|finding| finding.cause == Cause::LimitReached), "--{flag}: {findings:?}");
+    assert!(findings.iter().any(names_limit), "--{flag}: {findings:?}");
 }
 
 #[tokio::test]

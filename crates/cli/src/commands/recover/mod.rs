@@ -73,6 +73,9 @@ impl RecoverArgs {
         } else {
             describe_result(&planned, &result).iter().try_for_each(|line| print_line(printable(line)))?;
         }
+        if let Some(revision) = result.keyspaces.iter().map(|keyspace| keyspace.new_revision).max() {
+            crate::hints::note_revision_jump(Some(revision));
+        }
         let failures = describe_failures(&result, executes);
         if failures.is_empty() { Ok(()) } else { Err(CliError::failed(failures.join("\n"))) }
     }

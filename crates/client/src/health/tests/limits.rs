@@ -53,6 +53,13 @@ fn only_a_capacity_gives_a_note_at_80_percent_and_a_warning_at_90() {
 }
 
 #[test]
+fn a_capacity_that_has_room_again_has_no_impact() {
+    let found = findings(&with_usage(&Limit::Requests.usage(3, 100, true)));
+    assert!(found[0].message.contains("rejected calls within the last minute"), "{found:?}");
+    assert_eq!(found[0].impact, "");
+}
+
+#[test]
 fn a_limit_is_only_a_note_while_a_member_runs_an_earlier_version() {
     let mut observation = with_usage(&Limit::Leases.usage(95, 100, false));
     report(&mut observation).limits.clear();

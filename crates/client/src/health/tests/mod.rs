@@ -139,6 +139,11 @@ fn each_problem_has_a_severity_and_a_summary() {
             "WARNING member b reports: no leader; its clients' calls may fail",
         ),
         (
+            |o| o.members[1].errors.push("etcdserver: no leader".into()),
+            "WARNING member b is cut off: it has no leader, although the other members have one; its clients' calls \
+             are forwarded, or fail",
+        ),
+        (
             |o| o.failed_endpoints.push(("http://x:1".into(), "refused".into())),
             "WARNING endpoint http://x:1 does not respond: refused",
         ),

@@ -158,7 +158,8 @@ impl Ledger {
 
     pub fn is_within_cap(&self, keyspace: Option<&Held>, Claim { purpose, amount, held, .. }: Claim) -> bool {
         let index = purpose as usize;
-        let (cap, all) = (self.caps[index], self.used[index]);
+        let cap = self.caps[index];
+        let all = self.used[index];
         let fits = |used: usize, max: usize| used.saturating_add(amount) <= max;
         let Some(own) = keyspace.map(|keyspace| keyspace.used(purpose)) else {
             // The default keyspace has no account of its own in the node.

@@ -44,7 +44,8 @@ fn busy_keyspaces_divide_a_cap_evenly_and_leave_one_part_free() {
 #[test]
 fn an_oversized_response_blocks_only_its_own_keyspace() {
     let budget = capped(Use::Responses, 100);
-    let (large, other) = (budget.keyspace("large"), budget.keyspace("other"));
+    let large = budget.keyspace("large");
+    let other = budget.keyspace("other");
     let capacity = || (1..=1000).rfind(|amount| other.try_charge(Use::Responses, *amount).is_ok());
     let oversized = large.try_charge(Use::Responses, 500).unwrap();
     assert_eq!((large.is_full(Use::Responses), capacity()), (true, Some(50)));

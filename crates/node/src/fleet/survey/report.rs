@@ -133,7 +133,7 @@ fn report(replica: &Replica, catalog: &Catalog, config: &Config) -> Result<Repli
         disk_bytes: store.last_engine_usage().file_bytes,
         load: group.state.share.load(),
         auth: Some(AuthSwitch { applied_index: group.state.applied().index, is_enabled: store.auth().enabled() }),
-        limits: group.limits(config).into_iter().filter(LimitUsage::needs_attention).collect(),
+        limits: replica.limits(config).into_iter().filter(LimitUsage::needs_attention).collect(),
         alarms: alarms::own(group),
         alarms_of_others: if role.is_leader { alarms::of_others(group) } else { Vec::new() },
         backups: if role.is_leader { group.archive_hold.reports() } else { Vec::new() },

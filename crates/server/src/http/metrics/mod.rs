@@ -19,6 +19,7 @@ use quorate_node::Node;
 use quorate_node::budget::{Budget, Use};
 use quorate_node::metrics::Scrape;
 use quorate_node::stages::Stage;
+use quorate_proto::limit::fullest;
 use std::sync::atomic::Ordering::Relaxed;
 
 const METHOD_LABELS: &[&str; 3] = &["grpc_type", "grpc_service", "grpc_method"];
@@ -257,9 +258,11 @@ fn clients(out: &mut Scrape, shared: &SharedState) {
 }
 
 fn limits(out: &mut Scrape, shared: &SharedState) {
-    let usages = limit_usage::measure(shared, &shared.system);
+    let named = shared.system.local_replicas().into_iter().flat_map(|(_, replica)| replica.limits());
+    let usages = limit_usage::measure(shared, &shared.system).into_iter().chain(named);
+    let usages: Vec<_> = fullest(usages, |usage| usage).into_iter().map(|(_, usage)| usage).collect();
     let measured = || usages.iter().filter(|usage| usage.max > 0);
-    let help = "Bytes or items in use of each limit of the member and the default keyspace.";
+    let help = "Bytes or items in use of each limit of the member, or of the keyspace that is closest to it.";
     let mut family = out.gauge_vec("quorate_limit_used", help, &["limit"]);
     for usage in measured() {
         family.sample([usage.limit.as_str()], usage.used);

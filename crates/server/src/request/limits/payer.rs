@@ -147,7 +147,8 @@ impl Received {
         let is_behind = self.tally.as_ref().is_some_and(|tally| tally.account().is_behind());
         if bytes > SMALL_REQUEST_BYTES_MAX || is_behind {
             let is_beginning = held <= SMALL_REQUEST_BYTES_MAX;
-            let (budget, purpose) = (self.charge.budget(), self.charge.purpose());
+            let budget = self.charge.budget();
+            let purpose = self.charge.purpose();
             let spare_bytes = if self.is_halved && budget.used(purpose) > held {
                 // A keyspace may have half of the cap.
                 budget.cap(purpose) / 4

@@ -182,7 +182,9 @@ mod tests {
     /// The prefixes with their requests, largest first, after 3,000 requests for `key(id)` and 100 for `config/app`.
     fn ranking(ids: u32, key: fn(&str) -> String) -> Vec<(String, u64)> {
         let requester = Requester { connection: None, user: None, keyspace: None };
-        let (activity, keyspace, now) = (Activity::default(), ClusterId::new(1), Instant::now());
+        let activity = Activity::default();
+        let keyspace = ClusterId::new(1);
+        let now = Instant::now();
         let usage = Usage { requests: 1, bytes: 50, micros: 50 };
         for request in 0..3000 {
             let id: String = (request % ids).to_string().bytes().map(|digit| char::from(digit - b'0' + b'a')).collect();

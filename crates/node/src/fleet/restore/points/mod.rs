@@ -223,7 +223,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_caller_gets_all_of_its_places_or_holds_none() {
-        let (points, budget) = (Points::default(), budget(10));
+        let points = Points::default();
+        let budget = budget(10);
         let reserve = |revisions: &[i64]| points.reserve(wanted(&moments(revisions), &budget));
         assert!(reserve(&[4, 1]));
         assert!(!reserve(&[4, 2]));
@@ -237,7 +238,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn two_diffs_never_hold_one_place_each() {
-        let (points, budget) = (Points::default(), budget(10));
+        let points = Points::default();
+        let budget = budget(10);
         assert!(points.reserve(wanted(&moments(&[9]), &budget)));
         for diff in [[4, 1], [5, 2]] {
             assert!(!points.reserve(wanted(&moments(&diff), &budget)));
@@ -248,7 +250,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn points_share_the_memory() {
         for (fitting, has_second) in [(1, false), (2, true)] {
-            let (points, budget) = (Points::default(), budget(fitting));
+            let points = Points::default();
+            let budget = budget(fitting);
             assert!(points.reserve(wanted(&moments(&[1]), &budget)));
             assert_eq!(points.reserve(wanted(&moments(&[2]), &budget)), has_second);
         }

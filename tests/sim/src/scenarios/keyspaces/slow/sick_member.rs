@@ -80,11 +80,13 @@ impl Ward {
     /// Starts five writes a second on a member, each larger than a packet.
     fn keep_writing(&self, machine: usize) -> Arc<Writes> {
         let writes = Arc::<Writes>::default();
-        let (counts, name) = (writes.clone(), self.keyspace);
+        let counts = writes.clone();
+        let name = self.keyspace;
         drop(self.fleet.cluster.spawn(machine, move |node| async move {
             let keyspace = node.open_keyspace(name).await.unwrap();
             loop {
-                let (keyspace, counts) = (keyspace.clone(), counts.clone());
+                let keyspace = keyspace.clone();
+                let counts = counts.clone();
                 tokio::spawn(async move {
                     let outcome = keyspace.put("k", incompressible(2000)).await;
                     let count = if outcome.is_ok() { &counts.succeeded } else { &counts.failed };
@@ -170,7 +172,8 @@ fn a_leader_with_slow_or_blocked_links_hands_over() {
 fn a_sick_follower_is_named_and_the_leader_stays() {
     for (fault, reason) in [(LinkFault::DropsLargePackets, "large packets"), (LinkFault::BlockedPort, "connection")] {
         let mut ward = Ward::start(3, DEFAULT_KEYSPACE);
-        let (term, sick) = (ward.term(), ward.others[1]);
+        let term = ward.term();
+        let sick = ward.others[1];
         ward.keep_writing(ward.first);
         ward.impair(sick, fault);
         ward.fleet.run_for(seconds(7));
