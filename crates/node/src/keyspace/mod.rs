@@ -33,6 +33,7 @@ pub mod watch;
 
 use condition::LatestCondition;
 pub(crate) use condition::check_storage;
+pub(crate) use maintenance::state_size::text_bytes as auth_text_bytes;
 pub(crate) use maintenance::{Maintenance, MaintenanceOptions};
 pub(crate) use options::{group_options, maintenance_options};
 pub(crate) use progress::{BACKLOG_ENTRIES, Stall};

@@ -21,6 +21,7 @@ use super::options::{RaftOptions, raft_config};
 use super::pulses::Pulses;
 use super::purge::{PurgeTarget, purge_after_snapshot};
 use super::read_quorum::ReadQuorum;
+use super::replay::replay;
 use super::role::Role;
 use super::role_watcher::watch_role;
 use super::sole_voter::SoleVoter;
@@ -113,6 +114,8 @@ impl<H: ApplyHooks> RaftGroup<H> {
         log_store.lineage = Some(lineage.clone());
         log_store.syncs = peers.conditions.syncs.clone();
         let early_commit = log_store.early_commit.clone();
+        let replayed = replay(&mut log_store, &mut state_machine).await;
+        replayed.context(format_args!("cannot start Raft for group {group}"))?;
         let raft = Raft::new(id, config, network, log_store, state_machine);
         let raft = raft.await.context(format_args!("cannot start Raft for group {group}"))?;
         let contact = LeaderContact::new();

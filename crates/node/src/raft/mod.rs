@@ -30,6 +30,7 @@ mod options;
 mod pulses;
 mod purge;
 mod read_quorum;
+mod replay;
 mod reply;
 mod role;
 mod role_watcher;

@@ -80,13 +80,18 @@ impl SnapshotReader {
         })
     }
 
-    /// The memory that a reader of `store` holds: its chunks, the plan of the file, a number for each key, and the leases.
+    /// The memory that a reader of `store` holds: its chunks, the plan of the file, a number for each key, the leases,
+    /// the users and the roles.
     pub(crate) fn memory_bytes(store: &Store) -> usize {
         const LEASE_BYTES: usize = 256;
         const FILE_BYTES_PER_PLANNED_BYTE: u64 = 512;
         let metrics = store.metrics();
         let plan_bytes = (store.last_uncompressed_bytes() / FILE_BYTES_PER_PLANNED_BYTE) as usize;
-        4 * CHUNK_BYTES + plan_bytes + metrics.keys as usize * size_of::<Rev>() + metrics.leases as usize * LEASE_BYTES
+        4 * CHUNK_BYTES
+            + plan_bytes
+            + metrics.keys as usize * size_of::<Rev>()
+            + metrics.leases as usize * LEASE_BYTES
+            + 2 * crate::keyspace::auth_text_bytes(&store.auth())
     }
 
     /// Keeps `memory` until the reader is dropped.

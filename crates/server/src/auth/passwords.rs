@@ -249,7 +249,7 @@ mod tests {
         drop(running);
         // The rest of the backlog is not polled, so it would keep any thread that it is offered.
         backlog.remove(0).await.unwrap();
-        tokio::time::timeout(std::time::Duration::from_secs(20), login).await.unwrap().unwrap();
+        tokio::time::timeout(Duration::from_secs(20), login).await.unwrap().unwrap();
     }
 
     #[tokio::test]

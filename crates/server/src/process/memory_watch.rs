@@ -28,12 +28,12 @@ const SHORT: Threshold = Threshold { percent: 88, free_bytes_min: 0 };
 const RELIEF: Threshold = Threshold { percent: 80, free_bytes_min: 0 };
 
 /// Data stops growing once it leaves only this much, because the remedy needs a login, deletes and a compaction.
-const DATA_FULL_FREE_BYTES: u64 = 28 << 20;
+const DATA_FULL_FREE_BYTES: u64 = 36 << 20;
 /// It may grow again once it leaves this much. Writes take about the difference, and stop with the growth.
-const DATA_RELIEF_FREE_BYTES: u64 = 40 << 20;
+const DATA_RELIEF_FREE_BYTES: u64 = 46 << 20;
 
 /// A member with this much memory or less cannot spare what the allocator keeps for reuse.
-const SMALL_MEMORY_BYTES: u64 = 128 << 20;
+const SMALL_MEMORY_BYTES: u64 = 256 << 20;
 
 /// The next sample comes before this rate of growth could reach [`SHRINK`].
 const GROWTH_BYTES_PER_MILLISECOND: u64 = 1 << 20;
@@ -50,6 +50,8 @@ pub enum Purge {
     Idle,
     /// All of it, and until the next purge also whatever is freed.
     All,
+    /// The same, and from now on it wastes as little as it can, at some cost in speed.
+    Compact,
 }
 
 /// The thread that takes the samples. It ends after this is dropped.
@@ -64,6 +66,10 @@ impl MemoryWatch {
     /// Without `memory_bytes`, it only purges now and then.
     pub fn start(memory_bytes: Option<u64>, purge: fn(Purge)) -> io::Result<Self> {
         let node = Arc::default();
+        if memory_bytes.is_some_and(|bytes| bytes <= SMALL_MEMORY_BYTES) {
+            // Before the data is loaded.
+            purge(Purge::Compact);
+        }
         let sampler = Sampler { memory_bytes: memory_bytes.unwrap_or(u64::MAX), purge, node: Arc::downgrade(&node) };
         std::thread::Builder::new().name("quorate-memory".into()).spawn(|| sampler.run())?;
         Ok(Self { node })
@@ -94,7 +100,10 @@ impl Sampler {
         let mut left_by_data_bytes = u64::MAX;
         while let Some(node) = self.node.upgrade() {
             let mut usage = self.sample();
-            if usage.exceeds(PURGE) || self.memory_bytes <= SMALL_MEMORY_BYTES {
+            if self.memory_bytes <= SMALL_MEMORY_BYTES {
+                (self.purge)(Purge::Compact);
+                usage = self.sample();
+            } else if usage.exceeds(PURGE) {
                 (self.purge)(Purge::All);
                 usage = self.sample();
             } else if last_purge.elapsed() >= INTERVAL_MAX {

@@ -8,10 +8,7 @@ use tokio::runtime::{Builder, Runtime};
 const BLOCKING_THREADS_MAX: usize = 512;
 
 /// A blocking thread may take over from a worker, and then keeps a deep stack and allocator pages of every size.
-const MEMORY_PER_THREAD: u64 = 4 << 20;
-/// The memory that affords no more than [`SMALL_MEMBER_THREADS`].
-const SMALL_MEMBER_BYTES: u64 = 128 << 20;
-const SMALL_MEMBER_THREADS: usize = 4;
+const MEMORY_PER_THREAD: u64 = 8 << 20;
 /// An idle thread gives up that memory after this long.
 const THREAD_KEEP_ALIVE: Duration = Duration::from_secs(1);
 
@@ -22,10 +19,9 @@ pub(super) fn build(memory_bytes: Option<u64>) -> io::Result<Runtime> {
 /// The workers take at most an eighth of the limit, and blocking work half. The rest is for the dedicated threads.
 pub(crate) fn builder(memory_bytes: Option<u64>) -> Builder {
     let allowed = quorate_os::allowed_threads().and_then(|count| usize::try_from(count).ok()).unwrap_or(usize::MAX);
-    let further = memory_bytes.unwrap_or(u64::MAX).saturating_sub(SMALL_MEMBER_BYTES) / MEMORY_PER_THREAD;
-    let afforded = usize::try_from(further).unwrap_or(usize::MAX).saturating_add(SMALL_MEMBER_THREADS);
+    let afforded = memory_bytes.and_then(|bytes| usize::try_from(bytes / MEMORY_PER_THREAD).ok()).unwrap_or(usize::MAX);
     let mut builder = Builder::new_multi_thread();
-    let workers_max = (allowed / 8).min(afforded).max(2);
+    let workers_max = (allowed / 8).min(afforded / 4).max(2);
     if std::thread::available_parallelism().is_ok_and(|cores| cores.get() > workers_max) {
         builder.worker_threads(workers_max);
     }

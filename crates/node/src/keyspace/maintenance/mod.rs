@@ -9,7 +9,7 @@ mod defragmenter;
 mod disk_capacity;
 mod flush_turns;
 mod space_monitor;
-mod state_size;
+pub(super) mod state_size;
 mod write_back;
 
 pub(crate) use flush_turns::FlushTurns;

@@ -11,6 +11,9 @@ const ITEM_BYTES: usize = 256;
 /// A permission without its keys. Each user of a role has it again, for reading and for writing.
 const PERMISSION_BYTES: usize = 80;
 
+/// How often a snapshot copies the names and keys while it encodes them.
+const SNAPSHOT_COPIES: usize = 3;
+
 #[derive(Default)]
 pub(super) struct TableSizes {
     /// The revision of the users and roles that were last measured.
@@ -31,10 +34,8 @@ impl TableSizes {
 fn auth_bytes(auth: &AuthState) -> usize {
     let permission_bytes = |role: &Role| role.permissions.len() * PERMISSION_BYTES;
     let mut copied_bytes = 0;
-    let mut key_bytes = 0;
     for (name, role) in auth.roles() {
         copied_bytes += ITEM_BYTES + name.len() + permission_bytes(role);
-        key_bytes += role.permissions.iter().map(|permission| range_bytes(&permission.range)).sum::<usize>();
     }
     for (name, user) in auth.users() {
         copied_bytes += ITEM_BYTES + 2 * name.len();
@@ -43,7 +44,15 @@ fn auth_bytes(auth: &AuthState) -> usize {
         }
     }
     // A change copies all but the keys while a request still uses the previous state.
-    2 * copied_bytes + key_bytes
+    2 * copied_bytes + (1 + SNAPSHOT_COPIES) * text_bytes(auth)
+}
+
+/// The size of the names and keys, which a snapshot copies.
+pub(crate) fn text_bytes(auth: &AuthState) -> usize {
+    let keys = |role: &Role| role.permissions.iter().map(|permission| range_bytes(&permission.range)).sum::<usize>();
+    let roles = auth.roles().iter().map(|(name, role)| name.len() + keys(role));
+    let users = auth.users().iter().map(|(name, user)| name.len() + user.roles.iter().map(String::len).sum::<usize>());
+    roles.chain(users).sum()
 }
 
 fn range_bytes(range: &KeyRange) -> usize {
