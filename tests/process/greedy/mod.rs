@@ -180,6 +180,20 @@ mod slow {
         }
 
         #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+        async fn all_clients_of_a_tenant_at_once() {
+            sample(COMBINED, Port::Keyspace, Caller::Root).await;
+        }
+
+        #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+        async fn a_member_that_is_full_of_keys_restarts_and_compacts() {
+            let port = Port::Plain;
+            let caller = Caller::Anyone;
+            let trial = Trial { row: "long-keys", port, caller, memory_mib: 128, duration: WAIT_TIMEOUT };
+            let Some(tally) = trial.run().await.unwrap() else { return };
+            assert!(tally.has_met_nospace(), "the keys did not reach the limit");
+        }
+
+        #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
         async fn half_sent_logins_without_a_user() {
             sample("half-sent-logins", Port::Plain, Caller::Anonymous).await;
         }
@@ -218,15 +232,6 @@ mod nightly {
                 }
             }
             assert!(failures.is_empty(), "{failures:#?}");
-        }
-
-        #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-        async fn a_member_that_is_full_of_keys_restarts_and_compacts() {
-            let port = Port::Plain;
-            let caller = Caller::Anyone;
-            let trial = Trial { row: "long-keys", port, caller, memory_mib: 128, duration: WAIT_TIMEOUT };
-            let Some(tally) = trial.run().await.unwrap() else { return };
-            assert!(tally.has_met_nospace(), "the keys did not reach the limit");
         }
 
         macro_rules! greedy_tests {
