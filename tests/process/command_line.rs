@@ -83,6 +83,10 @@ async fn a_conflict_changes_nothing_and_exits_with_7() {
     assert_eq!(run("put k 1 --if-absent --ttl 10m"), "OK\n");
     assert!(conflict("put k 2 --if-absent").contains("key \"k\" already exists, at revision 2"));
     assert!(conflict("put k 2 --if-revision 1").contains("is at revision 2, not 1"));
+    for line in ["put k 2 --if-revision -1", "del k --if-revision 0"] {
+        let output = command(&cluster, &quorate, line).output().expect("quorate");
+        assert!(String::from_utf8_lossy(&output.stderr).contains("is not in 1.."), "{output:?}");
+    }
     assert!(conflict("del other --if-revision 2").contains("does not exist"));
     assert!(!run("get k -w fields").contains("\"Lease\" : 0"));
     assert_eq!(run("put k 3 --if-revision 2 --prev-kv"), "OK\nk\n1\n");

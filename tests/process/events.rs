@@ -129,11 +129,23 @@ mod slow {
         eventually("a full quota", async || shop.put("k", vec![7_u8; 300_000], None).await.is_err()).await;
         let texts = [
             "m0 rejects calls because of --max-leases",
+            "m0 is at or near its limit on leases",
             "keyspace shop: the keyspace is created",
             "keyspace shop: m0 raises NOSPACE, because the quota is used up",
             "keyspace shop: the NOSPACE alarm is active, so writes are rejected (for m0; ONGOING)",
             "keyspace shop: calls to m0 are rejected at a limit or quota",
         ];
+        wait_for_story(&cli, "events", &texts).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_rate_limit_that_only_delays_calls_is_told() {
+        let Some((_cluster, cli)) = start(ClusterSpec::new(1)).await else { return };
+        cli.run("keyspace create shop --rate-limit 1");
+        let options = ConnectOptions::new().timeout(WAIT_TIMEOUT).keyspace("shop");
+        let shop = Client::connect([cli.endpoint.clone()], options).await.unwrap();
+        futures::future::try_join_all((0..3).map(|_| shop.get("k", None))).await.unwrap();
+        let texts = ["keyspace shop: m0 delays calls because of the keyspace's --rate-limit"];
         wait_for_story(&cli, "events", &texts).await;
     }
 

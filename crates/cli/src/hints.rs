@@ -132,6 +132,13 @@ fn for_connection(message: &str, context: &Context) -> Option<(&'static str, &'s
     } else if has("etcdserver: user name is empty") {
         "authentication is on. Log in with --user NAME, or with --cert and --key if the server has --client-cert-auth. \
          In a named keyspace, the certificate must be for USER@KEYSPACE"
+    } else if has("leader transfer took too long") {
+        return Some(("that member did not take over. It may be down, unfit or behind", "Run `quorate status`"));
+    } else if has("Timeout expired") {
+        return Some((
+            "the call may have waited at a rate limit, behind other load or for a quorum",
+            "Run `quorate status`, or raise --command-timeout",
+        ));
     } else if has("context deadline exceeded") || has("etcdserver: no leader") {
         return Some((
             "the cluster may be unreachable or have no quorum",

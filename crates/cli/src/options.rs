@@ -164,8 +164,8 @@ pub fn with_go_flag_syntax(command: Command) -> Command {
 /// Lets a 64-bit option take Go's integer syntax.
 fn with_go_integers(arg: clap::Arg) -> clap::Arg {
     match arg.get_value_parser().type_id() {
-        // These have parsers of their own, which also take durations.
-        _ if matches!(arg.get_long(), Some("ttl" | "resolver-ttl")) => arg,
+        // These have parsers of their own, which take durations or check a range.
+        _ if matches!(arg.get_long(), Some("ttl" | "resolver-ttl" | "if-revision")) => arg,
         id if id == TypeId::of::<i64>() => arg.value_parser(go_compat::parse_flag_integer::<i64>),
         id if id == TypeId::of::<u64>() => arg.value_parser(go_compat::parse_flag_integer::<u64>),
         _ => arg,

@@ -112,7 +112,7 @@ pub const INCIDENTS: &[Incident] = &[
     incident!(leader_small_mtu = drop_large_packets(Leader), "The leader's path drops large packets")
         .reported_as("large packets").in_summary(),
     incident!(leader_port_blocked = block_peer_port(Leader), "The leader's peer port is blocked")
-        .reported_as("is cut off").sick(),
+        .reported_as("lacks a connection").sick(),
     incident!(leader_lossy = lose_packets(Leader), "The leader loses a fifth of its packets")
         .reported_as("loses packets").sick(),
     incident!(leader_distant = move_away(Leader), "The leader is suddenly 200 ms away")
@@ -135,7 +135,7 @@ pub const INCIDENTS: &[Incident] = &[
     incident!(follower_small_mtu = drop_large_packets(Follower), "A follower's path drops large packets")
         .reported_as("large packets").sick(),
     incident!(follower_port_blocked = block_peer_port(Follower), "A follower's peer port is blocked")
-        .reported_as("is cut off").sick(),
+        .reported_as("lacks a connection").sick(),
     incident!(short_outages = interrupt_links(Follower), "A follower's links are down for 2.5 s, three times").sick(),
     incident!(follower_slow_disk = slow_syncs(Follower), "A follower's fsyncs take 3 s").reported_as("fsync").sick(),
     incident!(follower_full = fill_disk(Follower), "A follower's disk is full")
@@ -146,14 +146,13 @@ pub const INCIDENTS: &[Incident] = &[
     incident!(frozen_behind_gateway = freeze(Follower), "A follower freezes behind `gateway`")
         .with(Equipment::Gateway).reported_as("is down").sick(),
     incident!(restart_cut_off = restart_cut_off(Follower), "A follower restarts without its peers")
-        .reported_as(""),
+        .reported_as("no leader"),
     incident!(watches_resume, "A follower is killed after 10,000 pods were written"),
     incident!(rolling_restart, "A rolling restart"),
     incident!(standby, "A rolling restart beside a standby").with(Equipment::Autopilot),
     incident!(member_replaced, "A member is replaced"),
-    incident!(all_restart, "All restart, and one is unreachable").reported_as(""),
-    incident!(name_server_silent, "All restart, and a name server is silent").with(Equipment::PeerNames)
-        .reported_as(""),
+    incident!(all_restart, "All restart, and one is unreachable").reported_as("no leader"),
+    incident!(name_server_silent, "All restart, and a name server is silent").with(Equipment::PeerNames),
     incident!(quorum_lost, "The quorum is lost, and writes pile up").reported_as("quorum"),
     incident!(quorum_lost_longer, "The same, for 25 s").reported_as("quorum"),
     incident!(restored_twice, "The cluster is restored twice")

@@ -115,7 +115,8 @@ impl Health {
     fn command(&self) -> Command {
         let mut command = program(&self.binary);
         command.args(["check", "health", "--cluster", "-w", "json", "--command-timeout=2s"]);
-        command.args(["--endpoints", &self.endpoints]);
+        // The default is longer than a fault lasts.
+        command.args(["--warning-backup=5s", "--endpoints", &self.endpoints]);
         command.envs(
             ["QUORATE_CACERT", "QUORATE_CERT", "QUORATE_KEY"].into_iter().zip(self.client_files.iter().flatten()),
         );

@@ -158,8 +158,8 @@ impl Evaluator<'_> {
                 self.add(Severity::Warning, Cause::UnreadyEndpoint, message, remedy);
             } else {
                 let message = format!("endpoint {url} does not respond: {error}");
-                let remedy = "Unless the member is starting or catching up, check the address, its client \
-                              listener and its certificate";
+                let remedy = "`quorate events` shows whether the member is starting or at its limit on connections. \
+                              Otherwise check the address, its client listener and its certificate";
                 self.add(Severity::Warning, Cause::SilentEndpoint, message, remedy);
             }
         }

@@ -1,10 +1,12 @@
 //! Samples the server's calls for the node's journal, and tells it when they fail, hit a limit, or are not backed up.
 
-use crate::grpc::SharedState;
+use crate::grpc::{SharedState, limit_usage};
 use crate::request::limits::Limit;
 use quorate_node::DEFAULT_KEYSPACE;
 use quorate_node::journal::{Event, EventKind, INTERVAL, Mention, Problem};
-use std::collections::BTreeMap;
+use quorate_proto::limit::{Kind, RECENT, WARNING_PERCENT};
+use quorate_proto::quorate_v1::LimitUsage;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// An episode ends after this many samples without an error.
@@ -50,11 +52,19 @@ pub struct TrafficWatch {
     keyspaces: BTreeMap<String, KeyspaceEpisodes>,
     /// By limit: its rejections until the last sample, and its episode.
     limits: BTreeMap<usize, (u64, Episode)>,
+    /// The named keyspaces that were near a limit at the last sample, or have had calls since.
+    active: BTreeSet<String>,
 }
 
 impl TrafficWatch {
     pub fn new(shared: Arc<SharedState>) -> Self {
-        Self { me: Mention(shared.system.member_id()), shared, keyspaces: BTreeMap::new(), limits: BTreeMap::new() }
+        Self {
+            me: Mention(shared.system.member_id()),
+            shared,
+            keyspaces: BTreeMap::new(),
+            limits: BTreeMap::new(),
+            active: BTreeSet::new(),
+        }
     }
 
     /// Runs until it is dropped.
@@ -67,8 +77,10 @@ impl TrafficWatch {
                 episodes.failed += sample.failed;
                 episodes.rejected += sample.rejected;
             }
+            self.active.extend(samples.iter().map(|(name, _)| name).filter(|name| *name != DEFAULT_KEYSPACE).cloned());
             self.shared.system.record_traffic(samples);
             self.report_limits();
+            self.report_keyspace_limits();
             self.report_errors();
             self.report_backup();
         }
@@ -95,7 +107,7 @@ impl TrafficWatch {
 
     fn report_limits(&mut self) {
         let me = self.me;
-        let mut problems = Vec::new();
+        let mut problems = near_limits(me, &limit_usage::measure(&self.shared, &self.shared.system));
         for limit in Limit::ALL {
             let (before, episode) = self.limits.entry(limit as usize).or_default();
             let rejected = self.shared.metrics.rejected[limit as usize].get();
@@ -104,11 +116,22 @@ impl TrafficWatch {
                     if limit == Limit::Backlog { "an overload".to_owned() } else { format!("--{}", limit.flag()) };
                 (
                     format!("{me} rejects calls because of {cause}"),
-                    format!("{me} no longer rejects calls because of {cause}"),
+                    format!("{me} has rejected no call lately because of {cause}"),
                 )
             }));
         }
         self.shared.system.report_problems(DEFAULT_KEYSPACE, EventKind::Limit, problems);
+    }
+
+    fn report_keyspace_limits(&mut self) {
+        let system = &self.shared.system;
+        self.active.retain(|keyspace| {
+            let usages = system.in_keyspace(keyspace).map(|replica| replica.limits()).unwrap_or_default();
+            let problems = near_limits(self.me, &usages);
+            let has_problems = !problems.is_empty();
+            system.report_problems(keyspace, EventKind::Limit, problems);
+            has_problems
+        });
     }
 
     fn report_backup(&self) {
@@ -120,6 +143,24 @@ impl TrafficWatch {
         });
         self.shared.system.report_problems(DEFAULT_KEYSPACE, EventKind::Backup, failing.into_iter().collect());
     }
+}
+
+/// The limits that hold calls back without rejecting them, or soon may. No count of rejections shows those.
+fn near_limits(me: Mention, usages: &[LimitUsage]) -> Vec<Problem> {
+    let problem = |usage: &LimitUsage| {
+        let limit = usage.limit()?;
+        if limit == Limit::Rate && usage.is_reached {
+            let start = Event::warning(format!("{me} delays calls because of the keyspace's --rate-limit"));
+            return Some(start.until(format!("calls to {me} are within the rate limit again")).end_age(RECENT));
+        }
+        let description = limit.description();
+        let resource = description.resource;
+        (description.kind == Kind::Capacity && usage.percent() >= WARNING_PERCENT).then(|| {
+            let start = Event::warning(format!("{me} is at or near its limit on {resource}"));
+            start.detail(format!("{}%", usage.percent())).until(format!("{me} is below its limit on {resource} again"))
+        })
+    };
+    usages.iter().filter_map(problem).collect()
 }
 
 #[cfg(test)]

@@ -34,6 +34,14 @@ pub fn write_too_large(bytes_max: usize) -> Status {
     )))
 }
 
+/// The status for a delete whose tombstones do not fit in memory. No flag but the member's memory raises that limit.
+pub fn delete_too_large(bytes_max: usize) -> Status {
+    Status::resource_exhausted(format!(
+        "etcdserver: the delete needs more than {bytes_max} bytes of memory, so nothing was changed; delete the range \
+         in parts"
+    ))
+}
+
 /// The status for a write that was applied, but whose response does not fit in memory. Clients do not retry its code.
 pub fn response_dropped() -> Status {
     Status::unknown(format!(

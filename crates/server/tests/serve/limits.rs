@@ -175,6 +175,23 @@ async fn unread_json_responses_are_limited() {
 }
 
 #[tokio::test]
+async fn a_delete_whose_tombstones_do_not_fit_blames_no_other_limit() {
+    let server = start(&["--memory-mib=64"]).await;
+    let mut kv = server.kv().await;
+    for number in 0..24 {
+        let key = format!("big/{number:02}/{}", "k".repeat(1 << 20));
+        kv.put(pb::PutRequest { key: key.into(), ..Default::default() }).await.unwrap();
+    }
+    let up_to =
+        |end: &'static str| pb::DeleteRangeRequest { key: "big/".into(), range_end: end.into(), prev_kv: false };
+    let rejection = kv.delete_range(up_to("big0")).await.unwrap_err();
+    assert!(rejection.message().ends_with("delete the range in parts"), "{rejection}");
+    assert_eq!(Limit::of(&rejection), None);
+    assert_eq!(kv.delete_range(up_to("big/08")).await.unwrap().into_inner().deleted, 8);
+    server.server.shutdown().await;
+}
+
+#[tokio::test]
 async fn the_login_queue_is_limited() {
     let server = start(&["--max-login-queue=1"]).await;
     let channel = server.channel().await;

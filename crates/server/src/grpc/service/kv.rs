@@ -3,7 +3,7 @@
 use super::Rpc;
 use crate::grpc::context::RequestContext;
 use crate::grpc::convert;
-use crate::request::status::{rejected, response_dropped, status, write_too_large};
+use crate::request::status::{delete_too_large, rejected, response_dropped, status, write_too_large};
 use crate::request::tracked::not_executed;
 use bytes::Bytes;
 use quorate_core::request_id::Tag;
@@ -68,13 +68,16 @@ pub async fn txn(ctx: &RequestContext, request: pb::TxnRequest) -> Result<pb::Tx
 /// Executes a transaction. Puts and deletes also go through here.
 async fn execute_txn(ctx: &RequestContext, txn: Txn) -> Result<WithHeader<TxnReply>, Status> {
     // Once it has written, it can no longer be rejected.
-    if writes_and_returns_values(&txn) {
+    let returns_values = writes_and_returns_values(&txn);
+    if returns_values {
         ctx.admission().wait_for_response_room().await?;
     }
     let is_write = !txn.is_read_only();
+    let is_plain_delete = !returns_values && txn.success.iter().any(|op| matches!(op, Op::DeleteRange(_)));
+    let too_large = if is_plain_delete { delete_too_large } else { write_too_large };
     let call = |keyspace: LocalKeyspace, txn| async move {
         match keyspace.execute_or_drop_reply(txn).await {
-            Err(Error::AnswerTooLarge { bytes_max, .. }) if is_write => Ok(Err(write_too_large(bytes_max))),
+            Err(Error::AnswerTooLarge { bytes_max, .. }) if is_write => Ok(Err(too_large(bytes_max))),
             outcome => outcome.map(Ok),
         }
     };
