@@ -55,6 +55,8 @@ pub(crate) struct WriteBuffer {
     /// time. If write-back split it, a crash in between would lose the remaining commands.
     sealed: usize,
     bytes: usize,
+    /// The sum of [`copied_bytes`].
+    copied_bytes: usize,
     /// The revision of each buffered bulk delete, and the size of its tombstones.
     bulk_deletes: VecDeque<(Revision, usize)>,
 }
@@ -81,6 +83,20 @@ fn entry_bytes(entry: &Entry) -> usize {
     ENTRY_BYTES + entry.auth_growth
 }
 
+/// A change of a user or role holds all of it. That takes memory, but no more space in the engine.
+fn copied_bytes(entry: &Entry) -> usize {
+    let bytes = |change: &SystemChange| {
+        if let SystemChange::RoleSet(_, role) = change {
+            size_of_val(role.permissions.as_slice())
+        } else if let SystemChange::UserSet(_, user) = change {
+            user.roles.iter().map(|role| size_of::<String>() + role.len()).sum()
+        } else {
+            0
+        }
+    };
+    entry.system.iter().map(bytes).sum()
+}
+
 fn record_bytes(record: &Record) -> usize {
     RECORD_BYTES + record.payload_bytes()
 }
@@ -97,6 +113,7 @@ impl WriteBuffer {
     pub fn push(&mut self, entry: Entry, records: &SharedRecords) {
         debug_assert_eq!(entry.records, records.len());
         self.bytes += entry_bytes(&entry) + records.iter().map(record_bytes).sum::<usize>();
+        self.copied_bytes += copied_bytes(&entry);
         if is_bulk_delete(records) {
             self.bulk_deletes.push_back((entry.revision, tombstones(records).map(record_bytes).sum()));
         }
@@ -117,7 +134,7 @@ impl WriteBuffer {
 
     /// The bytes that count towards the buffer's limit.
     pub fn limited_bytes(&self) -> usize {
-        self.bytes - self.bulk_deletes.iter().map(|(_, bytes)| *bytes).max().unwrap_or(0)
+        self.bytes + self.copied_bytes - self.bulk_deletes.iter().map(|(_, bytes)| *bytes).max().unwrap_or(0)
     }
 
     /// Whether there is nothing to write back.
@@ -166,6 +183,7 @@ impl WriteBuffer {
     /// Removes the entries that [`WriteBuffer::peek`] returned.
     pub fn pop(&mut self, batch: &WriteBackBatch) {
         self.bytes -= batch.record_bytes + batch.entries.iter().map(entry_bytes).sum::<usize>();
+        self.copied_bytes -= batch.entries.iter().map(copied_bytes).sum::<usize>();
         self.sealed -= batch.entries.len();
         self.revisions.drain(..batch.revisions.len());
         self.entries.drain(..batch.entries.len());

@@ -202,6 +202,11 @@ mod slow {
         async fn unread_responses_through_a_forwarder() {
             sample("unread-small-responses", Port::Forwarder, Caller::Root).await;
         }
+
+        #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+        async fn stalled_streams_do_not_stop_a_forwarders_other_calls() {
+            sample("watchers", Port::Forwarder, Caller::Anonymous).await;
+        }
     }
 }
 

@@ -155,13 +155,12 @@ impl RequestContext {
 
     /// Identifies the caller. All callers are anonymous while authentication is disabled.
     async fn identify(&self) -> Result<Caller, Status> {
-        let auth = self.system.auth();
-        if !auth.enabled() {
+        if !self.system.auth().enabled() {
             return Ok(Caller::Anonymous);
         }
         match &self.credentials {
             Credentials::None => Ok(Caller::Anonymous),
-            Credentials::CommonName(_) => Ok(self.certificate_caller(&auth)),
+            Credentials::CommonName(_) => Ok(self.certificate_caller(&self.system.auth())),
             Credentials::Token(token) => {
                 self.token_caller(token).await.inspect_err(|_| self.metrics.tokens_rejected.increment())
             }
@@ -189,13 +188,22 @@ impl RequestContext {
             return Ok(caller);
         }
         self.try_catch_up().await;
-        let auth = self.system.auth();
-        let hash = auth.users().get(&given.user).and_then(|user| user.password.clone());
-        if self.budget.passwords.verify(hash, given.password.clone()).await? {
+        if let Some((auth, true)) = self.check_password(&given.user, &given.password).await? {
             return Ok(auth.authenticated_caller(&given.user));
         }
         self.metrics.logins_failed.increment();
         Err(rejected(Rejection::AuthFailed))
+    }
+
+    /// Returns the users and roles after the check, and its result. `None` if the password has changed meanwhile.
+    ///
+    /// A check may wait for long, and must not hold those meanwhile: each change would leave another copy in memory.
+    pub async fn check_password(&self, user: &str, password: &str) -> Result<Option<(Arc<AuthState>, bool)>, Status> {
+        let hash_in = |auth: &AuthState| auth.users().get(user).and_then(|user| user.password.clone());
+        let hash = hash_in(&self.system.auth());
+        let is_correct = self.budget.passwords.verify(hash.clone(), password.to_owned()).await?;
+        let auth = self.system.auth();
+        Ok((hash_in(&auth) == hash).then_some((auth, is_correct)))
     }
 
     /// How long to wait for the latest auth state. A cluster with a longer election timeout expects slower members.
@@ -227,6 +235,7 @@ impl RequestContext {
             Caller::User { name, .. } => Caller::User { name, auth_revision: u64::MAX },
             Caller::System | Caller::Anonymous => self.node.caller().clone(),
         };
+        drop(auth);
         self.system.on_behalf_of(caller).confirm_caller(needs_root, confirmation).await.map_err(status)?;
         if AuthVersion::of(&self.system.auth()) == before {
             return Ok(());

@@ -336,6 +336,7 @@ impl Acceptor {
             common_name: peer.common_name.clone(),
             closes,
             account: &account,
+            is_tunnel: for_tunnel.is_some(),
         };
         let readiness = self.readiness.clone().filter(|readiness| !readiness.is_ready());
         let stream = match (&readiness, self.keyspace_of_port(&peer)) {

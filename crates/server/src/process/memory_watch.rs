@@ -23,9 +23,9 @@ struct Threshold {
 const PURGE: Threshold = Threshold { percent: 70, free_bytes_min: 64 << 20 };
 const SHRINK: Threshold = Threshold { percent: 75, free_bytes_min: 56 << 20 };
 const TIGHT: Threshold = Threshold { percent: 80, free_bytes_min: 48 << 20 };
-const SHORT: Threshold = Threshold { percent: 88, free_bytes_min: 0 };
+const SHORT: Threshold = Threshold { percent: 88, free_bytes_min: 24 << 20 };
 /// A shortage lasts until the use is below this.
-const RELIEF: Threshold = Threshold { percent: 80, free_bytes_min: 0 };
+const RELIEF: Threshold = Threshold { percent: 80, free_bytes_min: 28 << 20 };
 
 /// Data stops growing once it leaves only this much, because the remedy needs a login, deletes and a compaction.
 const DATA_FULL_FREE_BYTES: u64 = 36 << 20;

@@ -217,6 +217,7 @@ impl Proxy {
             common_name: None,
             closes: &self.metrics.closes,
             account: &Arc::default(),
+            is_tunnel: false,
         };
         transport.serve(stream, dispatcher, stop).await;
     }

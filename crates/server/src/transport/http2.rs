@@ -39,6 +39,9 @@ use tonic::Status;
 const STREAM_WINDOW_BYTES: u32 = 256 << 10;
 /// Unread request bytes per connection.
 const CONNECTION_WINDOW_BYTES: u32 = 1 << 20;
+/// The most that HTTP/2 allows. In a tunnel, a few stalled streams would otherwise stop the requests of all other
+/// clients. The member [discards](Account::is_flooded) unread requests instead, once they take too much memory.
+const TUNNEL_WINDOW_BYTES: u32 = i32::MAX as u32;
 /// A connection leaves this many of `--max-concurrent-requests` to the others, or three quarters if that is fewer.
 const RESERVED_REQUESTS: usize = 16_384;
 /// The lowest stream limit that RFC 9113 recommends.
@@ -99,7 +102,7 @@ async fn drive(
     let broken = |error: h2::Error| Error::Broken(error.into());
     let handshake = Builder::new()
         .initial_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .initial_connection_window_size(if transport.is_tunnel { TUNNEL_WINDOW_BYTES } else { CONNECTION_WINDOW_BYTES })
         .max_concurrent_streams(advertised_streams(limits))
         .max_header_list_size(limits.header_bytes_max)
         .data_frame_budget(usize::MAX)

@@ -76,6 +76,8 @@ pub struct Transport<'a> {
     pub closes: &'a CloseCounters,
     /// Counts what the connection holds.
     pub account: &'a Arc<Account>,
+    /// Whether it carries the calls of many clients, which another member forwards.
+    pub is_tunnel: bool,
 }
 
 impl Transport<'_> {

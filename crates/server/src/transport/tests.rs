@@ -35,8 +35,14 @@ fn serve(server: impl Stream + 'static, handler: impl Handler, stop_after: Durat
         let limits = Limits { keepalive_interval: HOUR, ..Limits::default() };
         let closes = CloseCounters::default();
         let account = Arc::default();
-        let transport =
-            Transport { limits: &limits, remote: Remote::Unix, common_name: None, closes: &closes, account: &account };
+        let transport = Transport {
+            limits: &limits,
+            remote: Remote::Unix,
+            common_name: None,
+            closes: &closes,
+            account: &account,
+            is_tunnel: false,
+        };
         transport.serve(Box::new(server), handler, sleep(stop_after)).await;
         closes.iter().filter(|(_, count)| *count > 0).map(|(reason, _)| reason).collect()
     })

@@ -40,8 +40,7 @@ pub async fn auth_status(ctx: &RequestContext, _: pb::AuthStatusRequest) -> Rpc<
 
 pub async fn authenticate(ctx: &RequestContext, request: pb::AuthenticateRequest) -> Rpc<pb::AuthenticateResponse> {
     // Linearizable, so that a client that just enabled authentication through another member can log in here.
-    let auth = ctx.system.auth_linearizable().await.map_err(status)?;
-    if !auth.body.enabled() {
+    if !ctx.system.auth_linearizable().await.map_err(status)?.body.enabled() {
         return Err(rejected(Rejection::AuthNotEnabled));
     }
     let mut outcome = Err(Error::Rejected(Rejection::AuthOldRevision));
@@ -187,11 +186,10 @@ async fn login(
     ctx: &RequestContext,
     request: &pb::AuthenticateRequest,
 ) -> Result<Result<(Header, String), Error>, Status> {
-    let auth = ctx.system.auth();
-    let user = auth.users().get(&request.name);
-    let hash = user.and_then(|user| user.password.clone());
-    let is_correct = ctx.budget.passwords.verify(hash, request.password.clone()).await?;
-    Ok(match user {
+    let Some((auth, is_correct)) = ctx.check_password(&request.name, &request.password).await? else {
+        return Ok(Err(Error::Rejected(Rejection::AuthOldRevision)));
+    };
+    Ok(match auth.users().get(&request.name) {
         Some(user) if user.password.is_none() => Err(Error::Rejected(Rejection::NoPasswordUser)),
         Some(_) if is_correct => ctx.tokens.issue(&ctx.system, &request.name, &auth).await?,
         Some(_) | None => Err(Error::Rejected(Rejection::AuthFailed)),

@@ -116,6 +116,7 @@ async fn serve_connection(accepted: Accepted, router: Router) {
         common_name: None,
         closes: &CloseCounters::default(),
         account: &Arc::default(),
+        is_tunnel: false,
     };
     transport.serve(Box::new(stream), Dispatcher(router), std::future::pending()).await;
 }
