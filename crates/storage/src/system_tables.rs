@@ -25,7 +25,7 @@ use crate::receipts::Receipts;
 use crate::rows::Format;
 use bytes::Bytes;
 use quorate_core::KeyCopier;
-use quorate_core::auth::{Role, User};
+use quorate_core::auth::{Permission, Role, User};
 use quorate_core::{
     Alarm, AlarmKind, AuthState, ClusterVersions, Lease, LeaseId, MemberAttributes, MemberId, Record, Revision,
     SystemChange, codec,
@@ -173,7 +173,10 @@ impl SystemTables {
     /// so its own size would count a large role again for every permission that is granted.
     pub fn auth_growth(&self, change: &SystemChange) -> usize {
         let user_bytes = |name: &str, user: &User| name.len() + encode_user(user).len();
-        let role_bytes = |name: &str, role: &Role| name.len() + encode_role(role).len();
+        // Encoding a large role would take as much memory again.
+        let permission_bytes = |Permission { range, .. }: &Permission| 4 + range.start().len() + range.wire_end().len();
+        let role_bytes =
+            |name: &str, role: &Role| name.len() + 1 + role.permissions.iter().map(permission_bytes).sum::<usize>();
         if let SystemChange::UserSet(name, user) = change {
             let old_bytes = self.auth.users().get(name).map_or(0, |old| user_bytes(name, old));
             return user_bytes(name, user).saturating_sub(old_bytes);

@@ -5,6 +5,7 @@ use crate::{Delta, KeyRange, Rejection, Reply, SystemChange, View};
 use alloc::collections::BTreeSet;
 use alloc::vec;
 use alloc::vec::Vec;
+use bytes::Bytes;
 
 pub(crate) fn apply<V: View>(view: &V, command: &AuthCommand) -> Result<(Reply, Delta), Rejection> {
     let system = changes(&view.auth(), command)?;
@@ -125,9 +126,19 @@ fn grant_permission(auth: &AuthState, role: &str, permission: &Permission) -> Re
     let mut new = find_role(auth, role)?.clone();
     match find_permission(&new, &permission.range) {
         Ok(index) => new.permissions[index].access = permission.access,
-        Err(index) => new.permissions.insert(index, permission.clone()),
+        Err(index) => new.permissions.insert(index, Permission { range: copy(&permission.range), ..*permission }),
     }
     Ok(with_revision(auth, vec![SystemChange::RoleSet(role.into(), new)]))
+}
+
+/// The keys of a command share the buffer of its whole log entry, which a role must not keep in memory.
+fn copy(range: &KeyRange) -> KeyRange {
+    let copy = |key: &Bytes| Bytes::copy_from_slice(key);
+    match range {
+        KeyRange::Single(key) => KeyRange::Single(copy(key)),
+        KeyRange::Interval { start, end } => KeyRange::Interval { start: copy(start), end: copy(end) },
+        KeyRange::From { start } => KeyRange::From { start: copy(start) },
+    }
 }
 
 fn revoke_permission(auth: &AuthState, role: &str, range: &KeyRange) -> Result<Vec<SystemChange>, Rejection> {
@@ -157,4 +168,20 @@ fn find_role<'a>(auth: &'a AuthState, name: &str) -> Result<&'a Role, Rejection>
 fn with_revision(auth: &AuthState, mut changes: Vec<SystemChange>) -> Vec<SystemChange> {
     changes.push(SystemChange::AuthSet { enabled: auth.enabled, revision: auth.revision + 1 });
     changes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::auth::Access;
+
+    #[test]
+    fn a_permission_does_not_keep_its_log_entry_in_memory() {
+        let mut auth = AuthState::default();
+        auth.apply_change(&SystemChange::RoleSet("role".into(), Role::default()));
+        let entry = Bytes::from(vec![b'k'; 1000]);
+        let range = KeyRange::Interval { start: entry.slice(..1), end: entry.slice(..2) };
+        let changes = grant_permission(&auth, "role", &Permission { range, access: Access::Read }).unwrap();
+        assert!(entry.is_unique(), "{changes:?}");
+    }
 }

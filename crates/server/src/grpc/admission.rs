@@ -39,10 +39,13 @@ pub fn class_of(method: Method, message: &[u8]) -> Class {
 /// # Errors
 /// See [`take_call`].
 pub fn take_slot(budget: &Budget, method: Method, extensions: &Extensions) -> Result<Charge, Status> {
+    let account = extensions.get::<Arc<Account>>();
     let load = if extensions.get::<TooManyStreams>().is_some() {
         Load::Excessive
-    } else if extensions.get::<Arc<Account>>().is_some_and(|account| account.is_heavy()) {
+    } else if account.is_some_and(|account| account.is_heavy()) {
         Load::Heavy
+    } else if account.is_some_and(|account| account.is_quiet()) {
+        Load::Quiet
     } else {
         Load::Light
     };

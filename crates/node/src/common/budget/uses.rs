@@ -19,6 +19,8 @@ pub enum Use {
     Probes,
     /// The same for logins, deletes and administration.
     Remedies,
+    /// Reads and writes that found no memory among [`Self::Calls`], from connections that have almost nothing else open.
+    QuietCalls,
     /// Calls of clients that have not logged in.
     AnonymousCalls,
     /// Logins whose request has arrived.
@@ -123,7 +125,7 @@ impl Use {
         let (unit_bytes, pool, refused, sharing) = match self {
             Self::BoundConnections | Self::PasswordChecks => (0, Pool::None, Refused::Never, Sharing::HalfOfRest),
             Self::Calls => (CALL_BYTES, Pool::Clients, Refused::Always, Sharing::HalfOfRest),
-            Self::Renewals | Self::Watches | Self::Probes | Self::Remedies => {
+            Self::Renewals | Self::Watches | Self::Probes | Self::Remedies | Self::QuietCalls => {
                 (CALL_BYTES, Pool::Clients, Refused::Never, Sharing::HalfOfRest)
             }
             // These must not count against the share of the keyspace's users.

@@ -19,6 +19,8 @@ const STEP_BYTES: usize = 16 << 10;
 /// A connection with at most this much is not the cause of a shortage, and its small messages are never refused.
 const LIGHT_BYTES_MAX: usize = 32 << 10;
 const LIGHT_STREAMS_MAX: usize = 64;
+/// Enough for an application's watch, its renewals and a few calls.
+const QUIET_STREAMS_MAX: usize = 6;
 
 /// Stalls are timed in ticks, so that a pause of this process costs the client only one.
 const TICK: Duration = Duration::from_millis(250);
@@ -135,6 +137,11 @@ impl Account {
     /// Whether it holds so much that it must leave the last of the memory to other connections.
     pub fn is_heavy(&self) -> bool {
         self.is_behind() || self.streams.load(Relaxed) > LIGHT_STREAMS_MAX
+    }
+
+    /// Whether it has almost nothing open.
+    pub fn is_quiet(&self) -> bool {
+        !self.is_behind() && self.streams.load(Relaxed) <= QUIET_STREAMS_MAX
     }
 
     /// Whether it must not buffer more of its requests. Many connections could fill their windows before any

@@ -11,7 +11,7 @@ use tonic::Status;
 /// Each allowance is this part of the limit on calls, and at least [`ALLOWANCE_MIN`] calls.
 const ALLOWANCE_DIVISOR: usize = 16;
 const ALLOWANCE_MIN: usize = 16;
-const ALLOWANCES: [Use; 4] = [Use::Renewals, Use::Watches, Use::Probes, Use::Remedies];
+const ALLOWANCES: [Use; 5] = [Use::Renewals, Use::Watches, Use::Probes, Use::Remedies, Use::QuietCalls];
 
 /// An allowance is not refused for lack of memory, so it has at most one call for this much of it.
 const MEMORY_PER_ALLOWED_CALL: usize = 2 << 20;
@@ -46,6 +46,8 @@ pub fn open_calls(budget: &Budget) -> usize {
 /// How much a call's connection has open already.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Load {
+    /// Almost nothing, so the connection is not why memory is short.
+    Quiet,
     Light,
     /// The call leaves the last of the memory to other connections.
     Heavy,
@@ -64,8 +66,11 @@ pub fn take_call(budget: &Budget, class: Class, load: Load) -> Result<Charge, St
         if load == Load::Excessive { Err(Shortage::Cap) } else { call.try_add_sparing(1, load == Load::Heavy) };
     let Err(shortage) = charged else { return Ok(call) };
     let limit = Limit::Requests.or_memory(shortage);
-    let allowance = class.policy().allowance.ok_or_else(|| limit.rejection())?;
-    let failure = |_| if allowance == Use::Remedies { limit.rejection() } else { limit.stream_error() };
+    let is_innocent = load == Load::Quiet && limit == Limit::Memory && matches!(class, Class::Read | Class::Write);
+    let allowance = class.policy().allowance.or(is_innocent.then_some(Use::QuietCalls));
+    let allowance = allowance.ok_or_else(|| limit.rejection())?;
+    let failure =
+        |_| if matches!(allowance, Use::Remedies | Use::QuietCalls) { limit.rejection() } else { limit.stream_error() };
     budget.try_charge(allowance, 1).map_err(failure)
 }
 
@@ -87,6 +92,14 @@ mod tests {
 
     fn fill(budget: &Budget, class: Class, load: Load) -> Vec<Charge> {
         std::iter::from_fn(|| take_call(budget, class, load).ok()).collect()
+    }
+
+    #[test]
+    fn a_quiet_connection_can_read_while_others_hold_all_memory() {
+        let budget = with_call_caps(Budget::new(Some(64 << 20)), usize::MAX, 0);
+        let _held = fill(&budget, Class::Coordination, Load::Quiet);
+        assert!(take_call(&budget, Class::Read, Load::Light).is_err());
+        assert_eq!(fill(&budget, Class::Read, Load::Quiet).len(), 32);
     }
 
     #[test]
