@@ -124,7 +124,7 @@ fn a_new_leader_does_not_list_the_heads_that_an_idle_keyspace_has_deleted() {
     assert_eq!(archived_revision(&bucket, DEFAULT_KEYSPACE), Some(revision));
 }
 
-mod slow {
+mod nightly {
     use super::*;
 
     /// As with the defaults and the manual's 14 days: the retention is half of the lock, and seven base intervals.
