@@ -148,8 +148,9 @@ impl Node {
         self.default.check_not_lost().await?;
         let state = self.group().state.clone();
         let budget = &self.group().options.budget;
-        // Whatever the size of the keyspace, one snapshot must be possible.
-        let bytes = SnapshotReader::memory_bytes(&state.store).min(budget.job_bytes_max() / 2);
+        // Whatever the size of the keyspace, one snapshot must be possible. One that needs more than this leaves no room
+        // for a second.
+        let bytes = SnapshotReader::memory_bytes(&state.store).min(budget.job_bytes_max() / 8 * 5);
         let memory = tokio::time::timeout(self.config().read_timeout, budget.reserve(Use::Jobs, bytes)).await;
         let memory = memory.map_err(|_| Error::TooManyHeavy)??;
         let open = move |is_canceled: &dyn Fn() -> bool| {

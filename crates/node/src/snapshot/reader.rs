@@ -84,6 +84,8 @@ impl SnapshotReader {
     /// the users and the roles.
     pub(crate) fn memory_bytes(store: &Store) -> usize {
         const LEASE_BYTES: usize = 256;
+        /// In the buckets, in the output and in the response.
+        const AUTH_COPIES: usize = 4;
         const FILE_BYTES_PER_PLANNED_BYTE: u64 = 512;
         let metrics = store.metrics();
         let plan_bytes = (store.last_uncompressed_bytes() / FILE_BYTES_PER_PLANNED_BYTE) as usize;
@@ -91,7 +93,7 @@ impl SnapshotReader {
             + plan_bytes
             + metrics.keys as usize * size_of::<Rev>()
             + metrics.leases as usize * LEASE_BYTES
-            + 2 * crate::keyspace::auth_text_bytes(&store.auth())
+            + AUTH_COPIES * crate::keyspace::auth_text_bytes(&store.auth())
     }
 
     /// Keeps `memory` until the reader is dropped.

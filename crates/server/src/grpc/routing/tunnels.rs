@@ -45,6 +45,9 @@ const PING_TIMEOUT: Duration = Duration::from_secs(3);
 /// What a slow client can leave unread in one call.
 pub(super) const STREAM_WINDOW_BYTES: u32 = 256 << 10;
 
+/// What one call may queue in a tunnel beyond its next message. h2 spends about 256 bytes on each, however small it is.
+const SEND_BUFFER_BYTES: usize = 1 << 10;
+
 /// What all slow clients can leave unread in one tunnel. Their streams are reset well before they stall the others' calls.
 fn connection_window_bytes(node: &Node) -> u32 {
     (node.budget().memory_bytes() / 8).min(i32::MAX as usize) as u32
@@ -196,6 +199,7 @@ async fn dial(node: &Node, member: MemberId) -> Result<Sender, Box<dyn Error + S
         .timer(TokioTimer::new())
         .keep_alive_interval(PING_INTERVAL)
         .keep_alive_timeout(PING_TIMEOUT)
+        .max_send_buf_size(SEND_BUFFER_BYTES)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(connection_window_bytes(node))
         // Responses that cross a cancellation count as errors. At hyper's limit, one client's canceled calls would close
