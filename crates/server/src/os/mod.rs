@@ -2,5 +2,6 @@
 
 pub mod fd_limit;
 pub mod filesystem;
+pub mod runtime;
 pub mod socket_activation;
 pub mod systemd;

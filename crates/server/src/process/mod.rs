@@ -15,7 +15,6 @@ mod new_data_dir;
 pub mod offline;
 mod owner;
 pub mod panics;
-pub(crate) mod runtime;
 mod server;
 mod traffic_watch;
 mod tunnel_listener;

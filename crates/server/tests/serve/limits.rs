@@ -49,7 +49,7 @@ async fn assert_counted(server: &TestServer, flag: &str) {
         options = options.user("root", "x");
     }
     let client = Client::connect([&server.address], options).await.unwrap();
-    let findings = evaluate(&client.observe_health(Scope::Cluster).await.unwrap(), &Thresholds::default()).findings;
+    let findings = evaluate(&client.observe_health(Scope::Endpoints).await.unwrap(), &Thresholds::default()).findings;
     let description = Limit::parse(flag).unwrap().description();
     let names_limit = |finding: &Finding| finding.message.contains(description.resource);
     assert!(findings.iter().all(|finding| finding.cause == Cause::LimitReached), "--{flag}: {findings:?}");

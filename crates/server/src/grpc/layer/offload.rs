@@ -6,7 +6,7 @@
 use super::Handler;
 use crate::grpc::SharedState;
 use crate::grpc::call::{Reply, UnaryCall};
-use crate::process::runtime;
+use crate::os::runtime;
 use crate::request::method::Method;
 use crate::request::status::status;
 use bytes::Bytes;

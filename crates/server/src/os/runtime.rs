@@ -12,12 +12,12 @@ const MEMORY_PER_THREAD: u64 = 8 << 20;
 /// An idle thread gives up that memory after this long.
 const THREAD_KEEP_ALIVE: Duration = Duration::from_secs(1);
 
-pub(super) fn build(memory_bytes: Option<u64>) -> io::Result<Runtime> {
+pub fn build(memory_bytes: Option<u64>) -> io::Result<Runtime> {
     builder(memory_bytes).thread_name("quorate").on_thread_start(quorate_node::env::allow_handoff).enable_all().build()
 }
 
 /// The workers take at most an eighth of the limit, and blocking work half. The rest is for the dedicated threads.
-pub(crate) fn builder(memory_bytes: Option<u64>) -> Builder {
+pub fn builder(memory_bytes: Option<u64>) -> Builder {
     let allowed = quorate_os::allowed_threads().and_then(|count| usize::try_from(count).ok()).unwrap_or(usize::MAX);
     let afforded = memory_bytes.and_then(|bytes| usize::try_from(bytes / MEMORY_PER_THREAD).ok()).unwrap_or(usize::MAX);
     let mut builder = Builder::new_multi_thread();
