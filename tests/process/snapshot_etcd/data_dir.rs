@@ -19,6 +19,14 @@ fn save(quorate: &Quorate, cluster: &Cluster) -> PathBuf {
     file
 }
 
+/// Stops an etcd that has only just started, with all its writes in its database.
+///
+/// etcd serves before it handles SIGTERM, so the signal may still kill it outright. A snapshot makes it commit first.
+async fn stop_new_etcd(quorate: &Quorate, cluster: &mut Cluster) {
+    save(quorate, cluster);
+    cluster.terminate(0).await;
+}
+
 /// Runs `snapshot restore` of Quorate or of etcd for one member, into `dir`.
 fn restore(tool: &Path, file: &Path, cluster: &Cluster, member: usize, dir: &Path, extra_flags: &[&str]) {
     let is_etcd = tool.ends_with("etcdctl") || tool.ends_with("etcdutl");
@@ -237,7 +245,7 @@ async fn the_printed_command_migrates_a_directory_that_etcd_has_used() {
         };
         let mut cluster = Cluster::start_with_on(etcd.server.clone(), ClusterSpec::new(1), prepare).await.unwrap();
         cluster.client(0).put("k", "from etcd").await.unwrap();
-        cluster.terminate(0).await;
+        stop_new_etcd(&quorate, &mut cluster).await;
         let dir = source.dir().join(format!("etcd's data {restored}"));
         fs::rename(cluster.data_dir(0), &dir).unwrap();
 
@@ -304,7 +312,7 @@ async fn the_directory_of_a_killed_etcd_is_refused_until_etcd_has_applied_its_lo
 
         cluster.restart(0);
         cluster.wait_serving().await;
-        cluster.terminate(0).await;
+        stop_new_etcd(&quorate, &mut cluster).await;
         quorate.run(&command).unwrap();
     }
 }
