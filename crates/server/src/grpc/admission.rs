@@ -10,15 +10,13 @@ use super::txn_scan::is_read_only;
 use super::{KeyspaceBudget, SharedState, Source};
 use crate::request::class::Class;
 use crate::request::connection::Remote;
-use crate::request::limits::{Account, Limit, Load, Payer, Place, Refusal, take_call};
+use crate::request::limits::{Limit, Load, Payer, Place, Refusal, take_call};
 use crate::request::method::Method;
 use crate::request::status::status;
-use crate::transport::TooManyStreams;
 use http::{Extensions, Request};
 use quorate_node::budget::{Budget, Charge};
 use quorate_node::stages::{self, Stage};
 use quorate_node::{DEFAULT_KEYSPACE, Error, Node};
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
@@ -39,19 +37,9 @@ pub fn class_of(method: Method, message: &[u8]) -> Class {
 /// # Errors
 /// See [`take_call`].
 pub fn take_slot(budget: &Budget, method: Method, extensions: &Extensions) -> Result<Charge, Status> {
-    let account = extensions.get::<Arc<Account>>();
-    let load = if extensions.get::<TooManyStreams>().is_some() {
-        Load::Excessive
-    } else if account.is_some_and(|account| account.is_heavy()) {
-        Load::Heavy
-    } else if account.is_some_and(|account| account.is_quiet()) {
-        Load::Quiet
-    } else {
-        Load::Light
-    };
     // A delete waits like any other write, but it may be what relieves the member.
     let class = if method == Method::DeleteRange { Class::Administration } else { method.class() };
-    take_call(budget, class, load)
+    take_call(budget, class, Load::of(extensions))
 }
 
 /// Rejects a write that [`Admission::wait_for_place`] would reject. An overload leaves little CPU for rejections, so

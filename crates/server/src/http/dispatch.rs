@@ -4,10 +4,10 @@ use super::{StartupGate, debug, drain, gateway, response};
 use crate::auth::DirectCaller;
 use crate::grpc::{self, SharedState};
 use crate::request::connection::{Connection, Scope};
-use crate::request::limits::{Account, Limit, Payer};
+use crate::request::limits::{Account, Limit, Load, Payer};
 use crate::request::readiness::{NotReady, Readiness};
 use crate::transport::listener::Serves;
-use crate::transport::{Body, ConnectionPermit, Handler, RequestBody, TooManyStreams};
+use crate::transport::{Body, ConnectionPermit, Handler, RequestBody};
 use axum::Router;
 use axum::body::{HttpBody, to_bytes};
 use futures::StreamExt;
@@ -91,7 +91,7 @@ impl Handler for Dispatcher {
             };
         }
         // A gRPC call may still have an allowance.
-        if !is_grpc && request.extensions().get::<TooManyStreams>().is_some() {
+        if !is_grpc && request.extensions().get() == Some(&Load::Excessive) {
             running.shared.metrics.count_rejection(Limit::Requests);
             return response::too_many_requests();
         }

@@ -29,6 +29,7 @@ pub enum Class {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Policy {
     /// The classes that keep an application alive or relieve a member each have room beyond the limits on calls.
+    /// Reads and writes have [`Use::QuietCalls`], which only some connections may use.
     pub allowance: Option<Use>,
     /// Whether a call waits for its keyspace's rate limit.
     pub is_rate_limited: bool,
@@ -47,8 +48,11 @@ impl Class {
             Self::Watch => Policy { allowance: Some(Use::Watches), ..UNLIMITED },
             Self::Probe => Policy { allowance: Some(Use::Probes), ..UNLIMITED },
             Self::Login | Self::Administration => Policy { allowance: Some(Use::Remedies), ..UNLIMITED },
-            Self::Read | Self::Bulk => Policy { is_rate_limited: true, may_return_much: true, ..UNLIMITED },
-            Self::Write => Policy { is_rate_limited: true, needs_place: true, ..UNLIMITED },
+            Self::Read => Policy { allowance: Some(Use::QuietCalls), ..Self::Bulk.policy() },
+            Self::Bulk => Policy { is_rate_limited: true, may_return_much: true, ..UNLIMITED },
+            Self::Write => {
+                Policy { allowance: Some(Use::QuietCalls), is_rate_limited: true, needs_place: true, ..UNLIMITED }
+            }
             Self::Coordination => Policy { is_rate_limited: true, ..UNLIMITED },
         }
     }

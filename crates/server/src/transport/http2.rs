@@ -13,7 +13,7 @@ use super::request_body::{Pump, RequestBody};
 use super::wire::{Wire, WireState};
 use super::{Handler, Socket, Transport, head_bytes};
 use crate::config::Limits;
-use crate::request::limits::{Account, Direction, Hold, OpenStream};
+use crate::request::limits::{Account, Direction, Hold, Load, OpenStream};
 use crate::transport::executor::InlineTasks;
 use crate::transport::{Body, CHUNK_BYTES, InlineExecutor};
 use bytes::Bytes;
@@ -56,11 +56,6 @@ const READ_AHEAD_DELAY: Duration = Duration::from_millis(100);
 const NOT_READ: &str = "quorate: the response was not read, and the member needs its memory";
 /// How long a failed connection waits to send its last frames.
 const LAST_FRAMES_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// Request extension: the connection has used up its share of `--max-concurrent-requests`, so the request needs an
-/// [allowance](crate::request::class::Policy::allowance).
-#[derive(Clone, Copy)]
-pub struct TooManyStreams;
 
 /// Response extension: the bytes that pile up behind the body while its client does not read.
 #[derive(Clone, Copy)]
@@ -185,7 +180,7 @@ impl<H: Handler> Streams<H> {
         let head_bytes = head_bytes(&head.uri, &head.headers);
         let head_hold = (head_bytes > 0).then(|| self.account.hold(head_bytes));
         if permit.is_none() {
-            head.extensions.insert(TooManyStreams);
+            head.extensions.insert(Load::Excessive);
         }
         let is_head = head.method == Method::HEAD;
         let content_length = head.headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());

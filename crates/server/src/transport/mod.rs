@@ -29,7 +29,7 @@ mod wire;
 
 pub use chunked::CHUNK_BYTES;
 pub use executor::{InlineExecutor, poll_on_wake};
-pub use http2::{ReadAhead, TooManyStreams};
+pub use http2::ReadAhead;
 pub use permit::ConnectionPermit;
 pub use request_body::RequestBody;
 pub use response_body::{Body, StreamItem};

@@ -3,6 +3,7 @@
 use crate::auth::simple_token_id;
 use crate::grpc::Source;
 use crate::request::connection::{Connection, Remote, Scope};
+use crate::request::limits::Load;
 use crate::request::status::keyspace_status;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -32,6 +33,8 @@ struct Client {
     is_encrypted: bool,
     common_name: Option<String>,
     client_urls: Option<Vec<String>>,
+    /// Whether its connection is [quiet](Load::Quiet), which the tunnel that it shares with others rarely is.
+    is_quiet: bool,
     hop: Hop,
 }
 
@@ -75,6 +78,7 @@ pub(in crate::grpc) struct Origin {
     /// Set if another member has forwarded the call, which is then not forwarded again.
     pub hop: Option<Hop>,
     connection: Option<Arc<Connection>>,
+    is_quiet: bool,
 }
 
 impl Origin {
@@ -107,15 +111,20 @@ impl Origin {
                 request.extensions_mut().insert(Arc::clone(&original));
                 connection = Some(original);
                 hop = Some(client.hop);
+                if client.is_quiet && Load::of(request.extensions()) != Load::Excessive {
+                    request.extensions_mut().insert(Load::Quiet);
+                }
                 client.client_urls.map(Into::into)
             }
         };
-        Ok(Self { keyspace, client_urls, hop, connection })
+        let is_quiet = Load::of(request.extensions()) == Load::Quiet;
+        Ok(Self { keyspace, client_urls, hop, connection, is_quiet })
     }
 
     /// Adds the headers from which another member reads this origin.
     pub fn write(&self, headers: &mut HeaderMap, hop: Hop) -> Result<(), Status> {
-        let mut client = Client { client_urls: self.client_urls.as_deref().map(Vec::from), hop, ..Client::default() };
+        let client_urls = self.client_urls.as_deref().map(Vec::from);
+        let mut client = Client { client_urls, is_quiet: self.is_quiet, hop, ..Client::default() };
         if let Some(connection) = &self.connection {
             client.address = match connection.remote {
                 Remote::Tcp(address) => Some(address),
@@ -158,6 +167,7 @@ fn select(headers: &HeaderMap, scope: &Scope) -> Result<String, Status> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::request::limits::Account;
     use tonic::Code;
 
     fn request(scope: Scope, common_name: Option<&str>, headers: HeaderMap) -> Request<Source> {
@@ -184,6 +194,26 @@ mod tests {
             let headers = names.iter().map(|name| (KEYSPACE_HEADER, HeaderValue::from_static(name))).collect();
             let selected = select(&headers, &scope).map_err(|failure| failure.code());
             assert_eq!(selected, expected.map(str::to_owned), "{names:?} on {scope:?}");
+        }
+    }
+
+    #[test]
+    fn a_quiet_client_stays_quiet_in_a_heavy_tunnel() {
+        let heavy = Arc::new(Account::default());
+        let _unread = heavy.hold(1 << 20);
+        for (account, scope, expected) in [
+            (Arc::default(), Scope::Tunnel, Load::Quiet),
+            (heavy.clone(), Scope::Tunnel, Load::Heavy),
+            (Arc::default(), Scope::Any, Load::Heavy),
+        ] {
+            let mut headers = HeaderMap::new();
+            let mut original = request(Scope::Keyspace("a".into()), None, HeaderMap::new());
+            original.extensions_mut().insert(account);
+            Origin::take(&mut original).unwrap().write(&mut headers, Hop::default()).unwrap();
+            let mut forwarded = request(scope, None, headers);
+            forwarded.extensions_mut().insert(heavy.clone());
+            Origin::take(&mut forwarded).unwrap();
+            assert_eq!(Load::of(forwarded.extensions()), expected);
         }
     }
 

@@ -4,6 +4,7 @@
 use super::account::{Account, CONNECTION_BYTES};
 use super::{Limit, OrMemory as _};
 use crate::request::class::Class;
+use http::Extensions;
 use quorate_node::budget::{Budget, Charge, Shortage, Use, usable_bytes};
 use std::sync::Arc;
 use tonic::Status;
@@ -44,7 +45,9 @@ pub fn open_calls(budget: &Budget) -> usize {
 }
 
 /// How much a call's connection has open already.
-#[derive(Clone, Copy, PartialEq, Eq)]
+///
+/// As a request extension, it overrides the state of the connection that the call has arrived on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Load {
     /// Almost nothing, so the connection is not why memory is short.
     Quiet,
@@ -53,6 +56,20 @@ pub enum Load {
     Heavy,
     /// The connection has used up its part of the calls.
     Excessive,
+}
+
+impl Load {
+    /// The load behind a request with these extensions.
+    pub fn of(extensions: &Extensions) -> Self {
+        if let Some(load) = extensions.get() {
+            return *load;
+        }
+        match extensions.get::<Arc<Account>>() {
+            Some(account) if account.is_heavy() => Self::Heavy,
+            Some(account) if account.is_quiet() => Self::Quiet,
+            Some(_) | None => Self::Light,
+        }
+    }
 }
 
 /// Counts a call, in the allowance of its class if there is no other room.
@@ -66,8 +83,8 @@ pub fn take_call(budget: &Budget, class: Class, load: Load) -> Result<Charge, St
         if load == Load::Excessive { Err(Shortage::Cap) } else { call.try_add_sparing(1, load == Load::Heavy) };
     let Err(shortage) = charged else { return Ok(call) };
     let limit = Limit::Requests.or_memory(shortage);
-    let is_innocent = load == Load::Quiet && limit == Limit::Memory && matches!(class, Class::Read | Class::Write);
-    let allowance = class.policy().allowance.or(is_innocent.then_some(Use::QuietCalls));
+    let is_innocent = load == Load::Quiet && limit == Limit::Memory;
+    let allowance = class.policy().allowance.filter(|allowance| is_innocent || *allowance != Use::QuietCalls);
     let allowance = allowance.ok_or_else(|| limit.rejection())?;
     let failure =
         |_| if matches!(allowance, Use::Remedies | Use::QuietCalls) { limit.rejection() } else { limit.stream_error() };
