@@ -471,7 +471,7 @@ pub const FLAGS: &[Flag] = &[
         "0",
         Integer,
         Storage,
-        "Memory that the member may use, in MiB, if that is less than its cgroup or the machine has; sizes its limits",
+        "Memory that the member may use, in MiB, if that is less than its cgroup or the machine has; sizes its limits; at least 64",
     ),
     used("storage-engine", "redb", Text, Storage, "Storage engine: redb, sled or memory (not persistent)"),
     used(
