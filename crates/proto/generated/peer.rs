@@ -370,12 +370,18 @@ pub struct LeaseRenewReply {
 pub struct LeaseRemaining {
     #[prost(int64, tag = "1")]
     pub id: i64,
+    /// As in `ReadIndex`.
+    #[prost(message, optional, tag = "2")]
+    pub reader: ::core::option::Option<ReplicaTerm>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaseRemainingReply {
     /// Whole seconds remaining; -1 if the lease does not exist.
     #[prost(int64, tag = "1")]
     pub remaining_seconds: i64,
+    /// As in `ReadIndexReply`. A leader of version 0.4.0 leaves it unset.
+    #[prost(message, optional, tag = "2")]
+    pub log_id: ::core::option::Option<LogId>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaseList {}

@@ -10,7 +10,7 @@ use crate::common::error::Error;
 use crate::common::migration;
 use crate::keyspace::lease_clock::LeaseClock;
 use crate::keyspace::lease_time::LeaseTime;
-use crate::raft::Role;
+use crate::raft::{LogId, Role};
 use futures::FutureExt as _;
 use parking_lot::MutexGuard;
 use pb::request::Kind as PeerRequest;
@@ -38,6 +38,12 @@ const CHECKPOINT_BATCH_DELAY: Duration = Duration::from_millis(500);
 /// The shortest lease has an election timeout left when it is renewed, so the time stops sooner than that.
 pub(super) fn time(election: Duration) -> LeaseTime {
     LeaseTime::new(election * 2 + REVOKE_BATCH_DELAY, election * 3 / 4)
+}
+
+/// A quorum has confirmed that this member leads in `term`, and it has applied the read index.
+struct Confirmed {
+    term: Term,
+    index: LogId,
 }
 
 impl Group {
@@ -88,13 +94,23 @@ impl Group {
         Some(ttls)
     }
 
-    /// Returns a lease's remaining TTL in whole seconds, or -1 if it does not exist.
+    /// Returns a lease's remaining TTL in whole seconds, or -1 if it does not exist. A local read is then
+    /// [linearizable](Self::linearize).
     pub(crate) async fn lease_remaining_seconds(&self, id: LeaseId) -> Result<i64, Error> {
-        let PeerResponse::LeaseRemaining(reply) =
-            self.call_leader(PeerRequest::LeaseRemaining(pb::LeaseRemaining { id: id.get() })).await?
-        else {
+        self.check_not_held()?;
+        let deadline = super::attempt::deadline(self.options.read_timeout);
+        let request =
+            PeerRequest::LeaseRemaining(pb::LeaseRemaining { id: id.get(), reader: self.raft.replica_term() });
+        let PeerResponse::LeaseRemaining(reply) = self.call_leader(request).await? else {
             return Err(Error::LeaderChanged);
         };
+        match reply.log_id {
+            Some(index) => {
+                let applied = tokio::time::timeout_at(deadline, self.state.wait_readable(index.into())).await;
+                applied.unwrap_or(Err(Error::TimeoutWaitAppliedIndex))?;
+            }
+            None => self.linearize().await?,
+        }
         Ok(reply.remaining_seconds)
     }
 
@@ -109,24 +125,32 @@ impl Group {
     /// As [`Self::confirm_leadership`]. Leases stop ageing if this takes long.
     async fn confirm_for_renewal(&self) -> Option<Term> {
         let wait = self.state.lease_time.lock().begin_wait(self.state.now());
-        let term = self.confirm_leadership().await?;
+        let term = self.confirm_leadership(None).await?.term;
         self.state.lease_time.lock().end_wait(self.state.now(), wait);
         Some(term)
     }
 
-    /// Returns this member's term if a quorum confirms its leadership.
-    async fn confirm_leadership(&self) -> Option<Term> {
+    /// Has a quorum confirm this member's leadership. `reader` is the term of the member that the request arrived at.
+    async fn confirm_leadership(&self, reader: Option<pb::ReplicaTerm>) -> Option<Confirmed> {
         let role = self.role();
         if !role.is_leader {
             return None;
         }
         // A leader that is unaware of being deposed must not renew leases or report their remaining TTL.
-        self.linearize().await.ok()?;
+        let index = match reader.filter(|reader| self.raft.is_majority_with(MemberId::new(reader.member_id))) {
+            Some(reader) => {
+                let index = Box::pin(self.raft.read_index(Some(reader))).await.ok()?;
+                tokio::time::timeout(self.options.read_timeout, self.state.wait_readable(index)).await.ok()?.ok()?;
+                index
+            }
+            // Other voters must be asked, and concurrent requests share those rounds.
+            None => self.linearize().await.ok().map(|()| self.state.applied())?,
+        };
         // A new leader may have served the read index before the local clock was stopped.
         if self.role() != role {
             return None;
         }
-        Some(role.term)
+        Some(Confirmed { term: role.term, index })
     }
 
     fn leading_clock(&self) -> Option<MutexGuard<'_, LeaseClock>> {
@@ -141,16 +165,16 @@ impl Group {
                 Some(PeerResponse::LeaseRenew(pb::LeaseRenewReply { ttl_seconds }))
             }
             PeerRequest::LeaseRemaining(remaining) => {
-                self.confirm_leadership().await?;
+                let log_id = Some(self.confirm_leadership(remaining.reader).await?.index.into());
                 let now = self.state.lease_now();
                 let id = LeaseId::new(remaining.id);
                 let is_in_use = id == migration::LEASES_IN_USE && self.state.are_leases_in_use.load(Ordering::Relaxed);
                 let remaining_seconds =
                     if is_in_use { 1 } else { self.leading_clock()?.remaining(now, id).unwrap_or(-1) };
-                Some(PeerResponse::LeaseRemaining(pb::LeaseRemainingReply { remaining_seconds }))
+                Some(PeerResponse::LeaseRemaining(pb::LeaseRemainingReply { remaining_seconds, log_id }))
             }
             PeerRequest::LeaseList(_) => {
-                self.confirm_leadership().await?;
+                self.confirm_leadership(None).await?;
                 let ids = self.leading_clock()?.by_expiry().into_iter().map(LeaseId::get).collect();
                 Some(PeerResponse::LeaseList(pb::LeaseListReply { ids }))
             }

@@ -385,9 +385,12 @@ impl GroupState {
     }
 
     fn record_applied(&self, position: LogId) {
-        self.applied_index.store(position.index, Ordering::Release);
         self.applied_micros.store(self.start.elapsed().as_micros() as u64, Ordering::Relaxed);
-        self.applied.send_replace(position);
+        // Under the channel's lock, so that a task which has seen the index finds the same position there.
+        self.applied.send_modify(|applied| {
+            *applied = position;
+            self.applied_index.store(position.index, Ordering::Release);
+        });
     }
 
     fn warn_if_slow(&self, log_id: LogId, changes: usize, took: Duration) {

@@ -10,7 +10,7 @@ use super::durable_marks::DurableMarks;
 use super::early_commit::{EarlyCommit, EarlyCommitter};
 use super::elections::{ElectionPermits, Elections};
 use super::error::ProposeError;
-use super::follower_acks::FollowerAcks;
+use super::follower_acks::{FollowerAcks, is_majority};
 use super::fork::NewTimeline;
 use super::leader_contact::LeaderContact;
 use super::lineage::Lineage;
@@ -219,6 +219,11 @@ impl<H: ApplyHooks> RaftGroup<H> {
         reader: Option<pb::ReplicaTerm>,
     ) -> impl Future<Output = Result<LogId, ProposeError>> {
         self.reads.read_index(reader)
+    }
+
+    /// Whether this member and `other` are a majority of the voters.
+    pub(crate) fn is_majority_with(&self, other: MemberId) -> bool {
+        is_majority(self.view.membership().membership().get_joint_config(), |id| [self.view.id, other].contains(&id))
     }
 
     /// See [`RaftView::replica_term`].

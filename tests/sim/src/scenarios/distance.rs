@@ -128,6 +128,31 @@ fn a_read_does_not_wait_for_announced_entries_that_were_lost_with_their_leader()
 }
 
 #[test]
+fn a_follower_reports_a_new_lease_after_as_many_round_trips_as_a_read() {
+    for (size, needed) in [(3, 1.0), (5, 2.0)] {
+        let mut cluster = distant_cluster(size);
+        let leader = cluster.leader();
+        let lease = LeaseId::new(7);
+        cluster.call(leader, move |node| async move { node.local().lease_grant(lease, 60).await }).unwrap();
+        let (granted, took) = cluster.call((leader + 1) % size, move |node| async move {
+            let began = Instant::now();
+            let reply = node.local().lease_time_to_live(lease, true).await.unwrap().body;
+            (reply.granted_ttl_seconds, began.elapsed().div_duration_f64(Duration::from_millis(2 * ONE_WAY_MS)))
+        });
+        assert!(granted == 60 && (needed..needed + 0.25).contains(&took), "{size} voters: {granted} after {took}");
+    }
+}
+
+#[test]
+fn a_leader_and_one_follower_of_five_report_no_time_to_live() {
+    let mut cluster = distant_cluster(5);
+    let leader = cluster.leader();
+    (2..5).for_each(|offset| cluster.set_isolated((leader + offset) % 5, true));
+    let ask = |node: Node| async move { node.local().lease_time_to_live(LeaseId::new(7), false).await };
+    assert!(cluster.call((leader + 1) % 5, ask).is_err());
+}
+
+#[test]
 fn a_lease_does_not_age_while_a_stalled_follower_blocks_its_renewals() {
     let mut cluster = distant_cluster(3);
     let leader = cluster.leader();

@@ -83,8 +83,8 @@ impl LocalKeyspace {
     pub async fn lease_time_to_live(&self, id: LeaseId, keys: bool) -> Result<WithHeader<LeaseTimeToLive>, Error> {
         self.check_serves_data()?;
         self.check_not_lost().await?;
-        // Together, so that both can share one round to the quorum.
-        let (ttl_seconds, _) = futures::try_join!(self.group().lease_remaining_seconds(id), self.group().linearize())?;
+        let remaining = Box::pin(self.group().lease_remaining_seconds(id));
+        let ttl_seconds = in_real_time(self.running.env.as_ref(), remaining).await?;
         let view = self.group().state.data_view()?;
         let auth = view.auth();
         auth.check_user(&self.caller)?;
