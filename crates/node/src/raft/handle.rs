@@ -106,6 +106,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
         let durable = DurableMarks::default();
         let mut state_machine = StateMachine::new(store.clone(), hooks, durable.clone());
         state_machine.lineage = Some(lineage.clone());
+        state_machine.log = Some(log.clone());
         let last_index_at_start = log.state().last.map(|(_term, index)| index);
         let sole_voter = network.sole_voter.clone();
         // An earlier run may have sent or acknowledged any of them.

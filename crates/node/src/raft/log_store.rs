@@ -7,9 +7,11 @@ use super::codec;
 use super::durable_marks::DurableMarks;
 use super::early_commit::EarlyCommit;
 use super::lineage::Lineage;
+use super::log_reads::{self, READ_BYTES_MAX};
 use super::types::{Entry, LogId, RaftLogId, Types, Vote};
 use crate::condition::Syncs;
 use crate::data_dir::storage::wal_completion;
+use futures::{Stream, StreamExt, stream};
 use openraft::OptionalSend;
 use openraft::entry::{EntryPayload, RaftEntry};
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
@@ -17,16 +19,13 @@ use quorate_core::Term;
 use quorate_wal::{Completion, GroupLog, LogEntry};
 use std::fmt::Debug;
 use std::io;
-use std::ops::{Bound, RangeBounds};
+use std::ops::{Bound, Range, RangeBounds};
 use std::sync::Arc;
-
-/// Size limit of an append message that has more than one entry. The whole message is resent if its connection breaks.
-pub(super) const READ_BYTES_MAX: u64 = 512 << 10;
 
 /// The log of one group. Clones share it.
 #[derive(Clone)]
 pub(super) struct LogStore {
-    log: GroupLog,
+    pub(super) log: GroupLog,
     durable: DurableMarks,
     pub(super) early_commit: Arc<EarlyCommit>,
     /// Stamps a leader's first entry. openraft replicates and applies that as it reads it back from the log.
@@ -78,11 +77,22 @@ impl LogStore {
     }
 
     pub(super) fn read(&self, from: u64, to: u64, bytes_max: u64) -> io::Result<Vec<Entry>> {
-        let disk_bytes = self.log.uncached_bytes(from..to, bytes_max);
-        let read = || self.log.read(from..to, bytes_max);
-        let entries = if disk_bytes > 0 { crate::env::blocking(read) } else { read() }.map_err(io::Error::other)?;
-        entries.into_iter().map(|e| codec::entry_from_body(e.term, e.index, e.body)).collect()
+        log_reads::read(&self.log, from..to, bytes_max)
     }
+}
+
+fn half_open(range: &impl RangeBounds<u64>) -> Range<u64> {
+    let from = match range.start_bound() {
+        Bound::Included(start) => *start,
+        Bound::Excluded(start) => start + 1,
+        Bound::Unbounded => 0,
+    };
+    let to = match range.end_bound() {
+        Bound::Included(end) => end + 1,
+        Bound::Excluded(end) => *end,
+        Bound::Unbounded => u64::MAX,
+    };
+    from..to
 }
 
 impl RaftLogReader<Types> for LogStore {
@@ -90,17 +100,19 @@ impl RaftLogReader<Types> for LogStore {
         &mut self,
         range: RB,
     ) -> Result<Vec<Entry>, io::Error> {
-        let from = match range.start_bound() {
-            Bound::Included(start) => *start,
-            Bound::Excluded(start) => start + 1,
-            Bound::Unbounded => 0,
-        };
-        let to = match range.end_bound() {
-            Bound::Included(end) => end + 1,
-            Bound::Excluded(end) => *end,
-            Bound::Unbounded => u64::MAX,
-        };
-        self.read(from, to, u64::MAX)
+        let Range { start, end } = half_open(&range);
+        self.read(start, end, u64::MAX)
+    }
+
+    /// openraft calls this only for the entries that it is about to apply.
+    async fn entries_stream<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
+        &mut self,
+        range: RB,
+    ) -> impl Stream<Item = io::Result<Entry>> + OptionalSend {
+        match log_reads::read_batch(&self.log, half_open(&range)) {
+            Ok(entries) => stream::iter(entries).map(Ok).left_stream(),
+            Err(error) => stream::iter([Err(error)]).right_stream(),
+        }
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {

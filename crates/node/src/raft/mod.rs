@@ -22,6 +22,7 @@ mod handle;
 mod leader_contact;
 mod lineage;
 mod liveness;
+mod log_reads;
 mod log_store;
 mod membership;
 mod network;

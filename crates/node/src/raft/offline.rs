@@ -2,7 +2,8 @@
 
 use super::codec::{last_of, vote_from_bytes, vote_of};
 use super::durable_marks::DurableMarks;
-use super::log_store::{LogStore, READ_BYTES_MAX};
+use super::log_reads::READ_BYTES_MAX;
+use super::log_store::LogStore;
 use super::state_machine::{AppliedBatch, ApplyHooks, ApplyTimes, StateMachine};
 use super::types::LogId;
 use crate::common::error::FatalError;

@@ -3,7 +3,8 @@
 //! openraft would do that too, but reads 64 entries at a time whatever their size. A member whose memory is full of data
 //! could then never start again.
 
-use super::log_store::{LogStore, READ_BYTES_MAX};
+use super::log_reads::READ_BYTES_MAX;
+use super::log_store::LogStore;
 use super::types::Types;
 use futures::stream;
 use openraft::LogIdOptionExt;

@@ -6,6 +6,7 @@
 use super::codec;
 use super::durable_marks::DurableMarks;
 use super::lineage::Lineage;
+use super::log_reads::DeferredBodies;
 use super::reply::{AppliedReply, ReplyBuilder};
 use super::standing::{is_change, is_removal, writes};
 use super::types::{CommittedLeaderId, Entry, LogId, Membership, RaftLogId, SnapshotMeta, StoredMembership, Types};
@@ -23,6 +24,7 @@ use quorate_core::{
 };
 use quorate_proto::fleet_v1::{CatalogChange, Stamp, TermMark};
 use quorate_storage::{Applied, Installer, SharedRecords, SnapshotMeta as StoredSnapshotMeta, StorageError, Store};
+use quorate_wal::GroupLog;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -123,6 +125,8 @@ pub(crate) struct StateMachine<H> {
     durable: DurableMarks,
     /// `None` while Raft is not running.
     pub(super) lineage: Option<Arc<Lineage>>,
+    /// The same.
+    pub(super) log: Option<GroupLog>,
 }
 
 impl<H> Clone for StateMachine<H> {
@@ -132,6 +136,7 @@ impl<H> Clone for StateMachine<H> {
             hooks: self.hooks.clone(),
             durable: self.durable.clone(),
             lineage: self.lineage.clone(),
+            log: self.log.clone(),
         }
     }
 }
@@ -152,7 +157,7 @@ type WriteFork = Box<dyn FnOnce(&Arc<Store>) -> Result<(), Error> + Send>;
 
 impl<H: ApplyHooks> StateMachine<H> {
     pub(super) fn new(store: Arc<Store>, hooks: Arc<H>, durable: DurableMarks) -> Self {
-        Self { store, hooks, durable, lineage: None }
+        Self { store, hooks, durable, lineage: None, log: None }
     }
 
     fn fail(&self, error: impl std::fmt::Display) -> io::Error {
@@ -458,10 +463,11 @@ impl<H: ApplyHooks> RaftStateMachine<Types> for StateMachine<H> {
     where
         Strm: Stream<Item = Result<EntryResponder<Types>, io::Error>> + Unpin + OptionalSend,
     {
+        let mut bodies = DeferredBodies::new(self.log.as_ref());
         while let Some((entry, responder)) = entries.try_next().await? {
             let began = Instant::now();
             self.hooks.wait_for_write_buffer().await;
-            self.apply_entry(&entry, began)?;
+            self.apply_entry(&bodies.restore(entry).map_err(|error| self.fail(error))?, began)?;
             if let Some(responder) = responder {
                 responder.send(());
             }

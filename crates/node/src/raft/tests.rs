@@ -6,17 +6,20 @@ use super::elections::ElectionPermits;
 use super::handle::RaftGroup;
 use super::log_store::LogStore;
 use super::options::{RaftOptions, raft_config};
+use super::replay::replay;
 use super::state_machine::{AppliedBatch, ApplyHooks, ApplyTimes, StateMachine};
 use super::types::{Entry, LogId, MemberNode, Types};
 use crate::common::ids::KeyspaceId;
 use crate::peer::Peers;
-use futures::FutureExt;
+use futures::{FutureExt, StreamExt, TryStreamExt};
 use openraft::StorageError;
-use openraft::entry::RaftEntry;
-use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
+use openraft::entry::{EntryPayload, RaftEntry};
+use openraft::storage::{RaftLogReader, RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
 use openraft::testing::log::{StoreBuilder, Suite};
 use quorate_core::codec::BatchEncoder;
-use quorate_core::{Caller, Command, DeleteRange, GroupId, KeyRange, MemberId, Op, Revision, SystemChange, Term, Txn};
+use quorate_core::{
+    Caller, Command, DeleteRange, GroupId, KeyRange, MemberId, Op, Put, Revision, SystemChange, Term, Txn,
+};
 use quorate_proto::peer as pb;
 use quorate_storage::engine::MemoryEngine;
 use quorate_storage::{Store, StoreConfig};
@@ -81,10 +84,13 @@ impl StoreBuilder<Types, LogStore, StateMachine<TestHooks>, tempfile::TempDir> f
     }
 }
 
-fn state_machine(hooks: TestHooks) -> StateMachine<TestHooks> {
+fn empty_store() -> Arc<Store> {
     let engine = Arc::new(MemoryEngine::default());
-    let store = Store::open(engine, GroupId::DEFAULT, StoreConfig::default()).expect("an empty store");
-    StateMachine::new(Arc::new(store), Arc::new(hooks), DurableMarks::default())
+    Arc::new(Store::open(engine, GroupId::DEFAULT, StoreConfig::default()).expect("an empty store"))
+}
+
+fn state_machine(hooks: TestHooks) -> StateMachine<TestHooks> {
+    StateMachine::new(empty_store(), Arc::new(hooks), DurableMarks::default())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -112,6 +118,44 @@ async fn the_log_refuses_to_truncate_a_committed_entry() {
     log.truncate_after(Some(codec::log_id(1, 1))).await.unwrap_err();
     log.truncate_after(Some(codec::log_id(1, 2))).await.unwrap();
     assert_eq!(log.get_log_state().await.unwrap().last_log_id, Some(codec::log_id(1, 2)));
+}
+
+/// Appends and commits 40 puts of 200 KiB, with a blank entry in place of every tenth.
+async fn append_backlog(log: &mut LogStore) {
+    let entries = (0..40).map(|index| {
+        let put = Put { key: "k".into(), value: vec![index as u8; 200 << 10].into(), ..Put::default() };
+        let mut batch = BatchEncoder::new(MemberId::new(1), index + 1);
+        batch.push(&Caller::System, &Command::Txn(Txn::of(Op::Put(put))));
+        let put = codec::entry_from_body(1, index, entry_body(0, &[batch.finish()])).unwrap();
+        if index % 10 == 0 { blank(1, index) } else { put }
+    });
+    log.blocking_append(entries.collect::<Vec<_>>()).await.unwrap();
+    log.save_committed(Some(codec::log_id(1, 39))).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backlog_is_applied_without_being_in_memory_at_once() {
+    let (_directory, mut log, _) = Builder.build().await.unwrap();
+    append_backlog(&mut log).await;
+    let batch: Vec<Entry> = log.entries_stream(0..39).await.try_collect().await.unwrap();
+    let body_bytes = |entry: &Entry| if let EntryPayload::Normal(data) = &entry.payload { data.0.len() } else { 0 };
+    assert_eq!(batch.len(), 39);
+    assert!(batch.iter().map(body_bytes).sum::<usize>() <= 1 << 20);
+
+    let store = empty_store();
+    let mut machine = StateMachine::new(store.clone(), Arc::new(TestHooks::default()), DurableMarks::default());
+    machine.log = Some(log.log);
+    machine.apply(futures::stream::iter(batch).map(|entry| Ok((entry, None)))).await.unwrap();
+    assert_eq!(store.revision(), Revision::new(1 + 35));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replay_ends_at_the_last_committed_entry() {
+    let (_directory, mut log, mut machine) = Builder.build().await.unwrap();
+    append_backlog(&mut log).await;
+    log.blocking_append([blank(1, 40)]).await.unwrap();
+    replay(&mut log, &mut machine).await.unwrap();
+    assert_eq!(machine.applied_state().await.unwrap().0, Some(codec::log_id(1, 39)));
 }
 
 #[tokio::test]
