@@ -6,6 +6,9 @@ use crate::page::{
 };
 use crate::plan::{Plan, PlannedPage};
 
+/// The buffer of a larger leaf is not kept for the next.
+const KEPT_BYTES_MAX: usize = 256 << 10;
+
 /// The elements passed to the writer differ from the planned ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("bucket elements do not match the plan")]
@@ -72,6 +75,7 @@ impl Writer {
             leaf.first = self.elements.first_key().into();
             self.elements.lengths.clear();
             self.elements.content.clear();
+            self.elements.content.shrink_to(KEPT_BYTES_MAX);
             self.leaf += 1;
         }
         Ok(())
@@ -174,6 +178,7 @@ fn put_branch(branch: &PlannedPage, children: &[PlannedPage], out: &mut Vec<u8>)
 /// Returns the length that `out` must have at the end of the page.
 fn put_header(page: &PlannedPage, flags: u16, out: &mut Vec<u8>) -> usize {
     let end = out.len() + (page.pages() * PAGE_BYTES) as usize;
+    out.reserve(end - out.len());
     // The plan keeps both counts within range.
     out.extend(header(page.id, flags, page.elements as u16, (page.pages() - 1) as u32));
     end

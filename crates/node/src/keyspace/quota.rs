@@ -11,12 +11,13 @@
 //! [`Maintenance`](super::Maintenance) both raises and clears the alarm for a full disk. None of that happens while the
 //! other replicas can [do without](super::condition) this one.
 
-use super::{Group, validate};
+use super::{Group, attempt, validate};
 use crate::common::DISK_FULL_BACKOFF;
 use crate::common::error::Error;
 use bytes::Bytes;
 use quorate_core::codec::decode_batch;
 use quorate_core::{Alarm, AlarmKind, AuthCommand, Command, Op, Rejection, Term, Txn};
+use quorate_endpoint::Backoff;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -31,6 +32,10 @@ pub(crate) const LEASE_BYTES: usize = 64;
 
 /// The cost of a user, a role, a grant, a permission or an alarm, in addition to its names and keys.
 const SYSTEM_ROW_BYTES: usize = 256;
+
+/// Between two checks of the state's memory, users and roles may grow by this part of its limit, or by the minimum.
+const UNCHECKED_DIVISOR: u64 = 32;
+const UNCHECKED_BYTES_MIN: u64 = 512 << 10;
 
 /// How many alarms cost nothing: both kinds for each member of a large cluster. A client can invent further member IDs.
 const FREE_ALARMS: usize = 128;
@@ -97,6 +102,19 @@ pub(super) struct StateMemory {
     pub bytes_max: u64,
     /// Whether it raises the alarm, or keeps it raised.
     pub is_full: bool,
+    /// The cost of the system rows that were admitted since a check last found room.
+    pub unchecked_bytes: u64,
+}
+
+impl StateMemory {
+    /// Counts `cost`, unless the next check must come first.
+    fn try_grow(&mut self, cost: usize) -> bool {
+        let may_grow = self.unchecked_bytes < (self.bytes_max / UNCHECKED_DIVISOR).max(UNCHECKED_BYTES_MIN);
+        if may_grow {
+            self.unchecked_bytes += cost as u64;
+        }
+        may_grow
+    }
 }
 
 /// Counts a write against the quota while it is in flight, so that concurrent writes cannot all claim the same space.
@@ -294,14 +312,28 @@ impl Group {
 
     /// As [`Group::admit_space`], for a command that apply would accept under NOSPACE. Keep the reservation until the
     /// command has been applied.
+    ///
+    /// These rows stay in memory, so a flood of them waits for maintenance to measure it.
     pub(crate) async fn admit_system_rows(self: &Arc<Self>, cost: usize) -> Result<Reservation<'_>, Error> {
         let has_alarm = || self.state.store.alarms().iter().any(|alarm| alarm.kind == AlarmKind::NoSpace);
-        if has_alarm() {
-            // Another member may have just acknowledged that the alarm is disarmed.
-            self.linearize().await?;
+        let deadline = attempt::deadline(self.options.write_timeout);
+        let mut backoff = Backoff::URGENT;
+        loop {
             if has_alarm() {
-                return Err(Error::Rejected(Rejection::NoSpace));
+                // Another member may have just acknowledged that the alarm is disarmed.
+                self.linearize().await?;
+                if has_alarm() {
+                    return Err(Error::Rejected(Rejection::NoSpace));
+                }
             }
+            if self.space.state_memory.lock().try_grow(cost) {
+                break;
+            }
+            if Instant::now() >= deadline {
+                return Err(Error::TooManyWaiting);
+            }
+            self.state.write_back_wanted.notify_one();
+            backoff.wait().await;
         }
         self.admit_space(cost).await?;
         Ok(self.space.reserve(cost))
@@ -471,6 +503,15 @@ mod tests {
 
     fn status(used: u64) -> SpaceStatus {
         SpaceStatus { disk_full: false, used, raised: true }
+    }
+
+    #[test]
+    fn system_rows_grow_by_a_part_of_the_limit_until_the_next_check() {
+        let admitted = |bytes_max, cost| {
+            let mut memory = StateMemory { bytes_max, ..StateMemory::default() };
+            std::iter::from_fn(|| memory.try_grow(cost).then_some(())).count()
+        };
+        assert_eq!([admitted(64 << 20, 64 << 10), admitted(0, 64 << 10), admitted(0, 1 << 20)], [32, 8, 1]);
     }
 
     #[test]

@@ -19,18 +19,22 @@ use std::collections::BTreeMap;
 
 /// Record bytes per read.
 const CHUNK_BYTES: usize = 256 << 10;
+/// The page of a large value or role is returned in parts, because callers copy what they get.
+const RETURNED_BYTES_MAX: usize = 2 * CHUNK_BYTES;
 
 /// Streams a snapshot file of the keyspace in bounded chunks. Keeps compaction from removing the records that it needs.
 pub struct SnapshotReader {
     exporter: Exporter,
     writer: Writer,
-    /// All of etcd's buckets except `key`, in order.
+    /// What is left to write of etcd's buckets except `key`, in order.
     buckets: BTreeMap<&'static [u8], Elements>,
     /// The current revision, if no remaining record has it.
     mark: Option<Revision>,
     stage: Stage,
-    /// Output that has not been returned yet.
+    /// The output of the current step.
     out: Vec<u8>,
+    /// What has not been returned of the previous step's.
+    unsent: Bytes,
     sums: RegionSums,
     sent_bytes: u64,
     file_bytes: u64,
@@ -73,6 +77,7 @@ impl SnapshotReader {
             mark,
             stage: Stage::BeforeKeys,
             out,
+            unsent: Bytes::new(),
             sums,
             sent_bytes: 0,
             file_bytes,
@@ -84,8 +89,8 @@ impl SnapshotReader {
     /// the users and the roles.
     pub(crate) fn memory_bytes(store: &Store) -> usize {
         const LEASE_BYTES: usize = 256;
-        /// In the buckets, in the output and in the response.
-        const AUTH_COPIES: usize = 4;
+        /// In the buckets, in the writer and in the output.
+        const AUTH_COPIES: usize = 3;
         const FILE_BYTES_PER_PLANNED_BYTE: u64 = 512;
         let metrics = store.metrics();
         let plan_bytes = (store.last_uncompressed_bytes() / FILE_BYTES_PER_PLANNED_BYTE) as usize;
@@ -111,7 +116,8 @@ impl SnapshotReader {
     /// # Errors
     /// [`Error::Fatal`] if the disk fails.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Error> {
-        loop {
+        // The writer emits a leaf only once it is complete.
+        while self.unsent.is_empty() {
             tokio::task::yield_now().await;
             match self.stage {
                 Stage::BeforeKeys => self.put_buckets_before_keys()?,
@@ -119,22 +125,38 @@ impl SnapshotReader {
                 Stage::AfterKeys => self.put_buckets_after_keys()?,
                 Stage::End => return Ok(None),
             }
-            // The writer emits a leaf only once it is complete.
-            if !self.out.is_empty() {
-                let chunk = std::mem::take(&mut self.out);
-                self.sent_bytes += chunk.len() as u64;
-                return Ok(Some(chunk.into()));
-            }
+            self.unsent = std::mem::take(&mut self.out).into();
         }
+        let chunk = if self.unsent.len() > RETURNED_BYTES_MAX {
+            self.unsent.split_to(RETURNED_BYTES_MAX)
+        } else {
+            std::mem::take(&mut self.unsent)
+        };
+        self.sent_bytes += chunk.len() as u64;
+        Ok(Some(chunk))
     }
 
     fn put_buckets_before_keys(&mut self) -> Result<(), Error> {
-        for elements in self.buckets.range(..etcd::KEY).map(|(_, elements)| elements) {
-            put_bucket(&mut self.writer, elements, &mut self.out)?;
+        if self.put_buckets_while(|name| name < etcd::KEY)? {
+            self.stage = Stage::Keys;
+        }
+        Ok(())
+    }
+
+    /// Writes about one chunk of the next buckets, and frees it. Returns whether all that are due have been written.
+    fn put_buckets_while(&mut self, is_due: fn(&[u8]) -> bool) -> Result<bool, Error> {
+        while self.out.len() < CHUNK_BYTES
+            && let Some(mut bucket) = self.buckets.first_entry().filter(|bucket| is_due(bucket.key()))
+        {
+            if let Some((key, value)) = bucket.get_mut().pop_first() {
+                self.writer.add(&key, &value, &mut self.out).map_err(plan_mismatch)?;
+            } else {
+                bucket.remove();
+                self.writer.end_bucket(&mut self.out).map_err(plan_mismatch)?;
+            }
         }
         self.sums.update(&self.out);
-        self.stage = Stage::Keys;
-        Ok(())
+        Ok(!self.buckets.keys().any(|name| is_due(name)))
     }
 
     fn put_records(&mut self) -> Result<(), Error> {
@@ -161,10 +183,9 @@ impl SnapshotReader {
     }
 
     fn put_buckets_after_keys(&mut self) -> Result<(), Error> {
-        for elements in self.buckets.range(etcd::KEY..).map(|(_, elements)| elements) {
-            put_bucket(&mut self.writer, elements, &mut self.out)?;
+        if !self.put_buckets_while(|_| true)? {
+            return Ok(());
         }
-        self.sums.update(&self.out);
         let before = self.sent_bytes + self.out.len() as u64;
         let own = database::own_elements(self.exporter.meta(), before, &self.sums);
         put_bucket(&mut self.writer, &own, &mut self.out)?;

@@ -211,6 +211,27 @@ fn revisions_and_hash(store: &Store) -> (i64, i64, u32) {
 }
 
 #[tokio::test]
+async fn large_roles_are_returned_in_small_chunks() {
+    let store = populated_store();
+    let permission = |byte| Permission { range: KeyRange::Single(vec![byte; 300 << 10].into()), access: Access::Read };
+    let role = |name: &str| SystemChange::RoleSet(name.into(), Role { permissions: (1..5).map(permission).collect() });
+    let mut writer = store.writer();
+    let delta = Delta { system: ["s", "t", "u", "v", "w"].map(role).into(), ..Delta::default() };
+    writer.commit(delta, Applied { term: 5, index: 3 });
+    writer.publish();
+    drop(writer);
+
+    let mut reader = SnapshotReader::new(store.export(), &|| false).unwrap();
+    let mut bytes = Vec::new();
+    while let Some(chunk) = reader.next().await.unwrap() {
+        assert!(chunk.len() <= 512 << 10, "{}", chunk.len());
+        bytes.extend_from_slice(&chunk);
+    }
+    let (copy, _) = restored(&with_hash(bytes)).unwrap();
+    assert!(copy.auth().roles() == store.auth().roles());
+}
+
+#[tokio::test]
 async fn snapshot_matches_golden_file() {
     let bytes = snapshot_bytes(&populated_store()).await;
     let mut text = String::new();

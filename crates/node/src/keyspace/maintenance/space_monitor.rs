@@ -194,7 +194,9 @@ impl SpaceMonitor {
         // as a large delete is, so a lease must stop growing while its tombstones fit.
         let excess = (table_bytes + self.store.largest_revocation_bytes()).saturating_sub(max / 4);
         let is_full = index_bytes + excess >= max - margin;
-        *group.space.state_memory.lock() = StateMemory { index_bytes, excess_bytes: excess, bytes_max: max, is_full };
+        let mut memory = group.space.state_memory.lock();
+        let unchecked_bytes = if is_full { memory.unchecked_bytes } else { 0 };
+        *memory = StateMemory { index_bytes, excess_bytes: excess, bytes_max: max, is_full, unchecked_bytes };
         !is_full
     }
 }

@@ -1,7 +1,7 @@
 //! Estimates the memory of a replica's leases, users and roles.
 
+use quorate_core::AuthState;
 use quorate_core::auth::Role;
-use quorate_core::{AuthState, KeyRange};
 use quorate_storage::Store;
 
 /// A lease's rows, its timers on a leader, and its part of the copy that a snapshot takes.
@@ -49,15 +49,8 @@ fn auth_bytes(auth: &AuthState) -> usize {
 
 /// The size of the names and keys, which a snapshot copies.
 pub(crate) fn text_bytes(auth: &AuthState) -> usize {
-    let keys = |role: &Role| role.permissions.iter().map(|permission| range_bytes(&permission.range)).sum::<usize>();
+    let keys = |role: &Role| role.permissions.iter().map(|permission| permission.range.bytes()).sum::<usize>();
     let roles = auth.roles().iter().map(|(name, role)| name.len() + keys(role));
     let users = auth.users().iter().map(|(name, user)| name.len() + user.roles.iter().map(String::len).sum::<usize>());
     roles.chain(users).sum()
-}
-
-fn range_bytes(range: &KeyRange) -> usize {
-    match range {
-        KeyRange::Single(start) | KeyRange::From { start } => start.len(),
-        KeyRange::Interval { start, end } => start.len() + end.len(),
-    }
 }
