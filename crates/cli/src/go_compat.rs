@@ -20,7 +20,15 @@ pub fn quote(bytes: &[u8]) -> String {
     let mut quoted = String::with_capacity(bytes.len() + 2);
     quoted.push('"');
     for chunk in bytes.utf8_chunks() {
-        chunk.valid().chars().for_each(|c| quote_char(c, &mut quoted));
+        let mut rest = chunk.valid();
+        while let Some(special) = rest.bytes().position(|byte| !matches!(byte, b' ' | b'!' | b'#'..=b'[' | b']'..=b'~'))
+        {
+            quoted.push_str(&rest[..special]);
+            let mut chars = rest[special..].chars();
+            quote_char(chars.next().expect("a character begins there"), &mut quoted);
+            rest = chars.as_str();
+        }
+        quoted.push_str(rest);
         chunk.invalid().iter().for_each(|byte| quoted.extend(hex_escape(*byte).map(char::from)));
     }
     quoted.push('"');
@@ -29,7 +37,8 @@ pub fn quote(bytes: &[u8]) -> String {
 
 fn quote_char(c: char, quoted: &mut String) {
     match c {
-        '"' | '\\' => quoted.extend(['\\', c]),
+        '"' => quoted.push_str("\\\""),
+        '\\' => quoted.push_str("\\\\"),
         '\x07' => quoted.push_str("\\a"),
         '\x08' => quoted.push_str("\\b"),
         '\x0c' => quoted.push_str("\\f"),
@@ -56,6 +65,7 @@ pub(crate) fn is_printable(c: char) -> bool {
 }
 
 /// `\xNN`.
+#[inline]
 pub(crate) fn hex_escape(byte: u8) -> [u8; 4] {
     let digit = |nibble: u8| b"0123456789abcdef"[usize::from(nibble)];
     [b'\\', b'x', digit(byte >> 4), digit(byte & 0xf)]

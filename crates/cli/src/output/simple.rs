@@ -167,7 +167,11 @@ fn render_kv(kv: &KeyValue, printer: Printer, out: &mut Vec<u8>) {
 
 fn render_bytes(bytes: &[u8], hex: bool, out: &mut Vec<u8>) {
     if hex {
-        out.extend(bytes.iter().copied().flat_map(go_compat::hex_escape));
+        let start = out.len();
+        out.resize(start + 4 * bytes.len(), 0);
+        for (escape, byte) in out[start..].as_chunks_mut().0.iter_mut().zip(bytes) {
+            *escape = go_compat::hex_escape(*byte);
+        }
     } else {
         out.extend_from_slice(bytes);
     }
