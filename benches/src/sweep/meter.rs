@@ -10,8 +10,9 @@ use crate::cpu_clock;
 use crate::figure::Figure;
 use crate::report::median;
 
-/// Longer than the 100 ms for which etcd defers a commit.
 const QUIET_WINDOW: Duration = Duration::from_millis(200);
+/// Together longer than the second for which Quorate defers a flush or a training, and etcd's 100 ms.
+const QUIET_WINDOWS: u32 = 7;
 /// A member is quiet if it uses no more CPU than this in a window. Heartbeats stay below it.
 const QUIET_CPU: Duration = Duration::from_millis(8);
 const QUIET_TIMEOUT: Duration = Duration::from_secs(600);
@@ -65,7 +66,7 @@ impl Meter {
 
     pub async fn finish(self, cluster: &Cluster) -> Result<Cost> {
         let time = self.start.elapsed();
-        let cpu = wait_until_quiet(cluster).await?.since(&self.servers) + self.client_cpu;
+        let cpu = ServerCpu::read(cluster)?.since(&self.servers) + wait_until_quiet(cluster).await? + self.client_cpu;
         let mut peak_bytes = 0;
         for member in cluster.members.running() {
             peak_bytes = peak_rss_bytes(cluster.members.process(member))?.max(peak_bytes);
@@ -88,14 +89,23 @@ impl ServerCpu {
     }
 }
 
-/// Returns the reading at the start of the first quiet window, so that idling is not counted.
-async fn wait_until_quiet(cluster: &Cluster) -> Result<ServerCpu> {
+/// Returns the CPU time that the servers use meanwhile, without that of idling.
+async fn wait_until_quiet(cluster: &Cluster) -> Result<Duration> {
     let start = Instant::now();
+    let mut busy = Duration::ZERO;
+    let mut quiet_windows = 0;
     while start.elapsed() < QUIET_TIMEOUT {
         let before = ServerCpu::read(cluster)?;
         tokio::time::sleep(QUIET_WINDOW).await;
-        if ServerCpu::read(cluster)?.since(&before) <= QUIET_CPU * before.0.len() as u32 {
-            return Ok(before);
+        let used = ServerCpu::read(cluster)?.since(&before);
+        if used <= QUIET_CPU * before.0.len() as u32 {
+            quiet_windows += 1;
+        } else {
+            quiet_windows = 0;
+            busy += used;
+        }
+        if quiet_windows == QUIET_WINDOWS {
+            return Ok(busy);
         }
     }
     bail!("the servers are still busy after {QUIET_TIMEOUT:?}")

@@ -2,13 +2,15 @@
 
 use std::time::{Duration, SystemTime};
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, Result, ensure};
 use futures::TryStreamExt;
+use quorate_client::store::Db;
 use quorate_client::{Compare, DeleteOptions, GetOptions, Op, PutOptions, Txn, WatchOptions};
 use serde_json::Value;
 
 use super::preparations::{CALLS, VERSIONS};
 use crate::sweep::row::{Row, Step, db};
+use crate::sweep::site::At;
 
 /// A step from an expression that may await and use `?`.
 macro_rules! call {
@@ -23,6 +25,10 @@ macro_rules! call {
 }
 
 const DAY: Duration = Duration::from_secs(86_400);
+
+async fn revision_of(db: &Db, at: At<'_>) -> Result<i64> {
+    Ok(db.get(at.key()).await?.map_or(0, |kv| kv.mod_revision))
+}
 
 pub fn rows() -> Vec<Row> {
     let each = |name, step: Step| step.times(CALLS).row(name);
@@ -47,6 +53,14 @@ pub fn rows() -> Vec<Row> {
         }
     });
     let mirror = call!(|db, at| ensure!(db.mirror(at.prefix()).await?.len() as u64 == at.site.data.keys));
+    let get_many = call!(|db, at| db.get_many((0..at.site.data.keys).map(|n| at.site.at(n).key())).await?);
+    let put_many = call!(|db, at| db
+        .put_many((0..at.site.data.keys).map(|n| at.site.at(n)).map(|at| (at.key(), at.value())))
+        .await?);
+    let put_with_ttl = call!(|db, at| db.put_with_ttl(at.key(), at.value(), DAY).await?);
+    let put_if =
+        call!(|db, at| ensure!(db.put_if(at.key(), at.value(), revision_of(db, at).await?).await?.is_applied()));
+    let delete_if = call!(|db, at| ensure!(db.delete_if(at.key(), revision_of(db, at).await?).await?.is_applied()));
     let lock = call!(|db, at| db.session(60).await?.lock(at.name()).await?.unlock().await?);
     let campaign = call!(|db, at| db.session(60).await?.campaign(at.name(), "me").await?.resign().await?);
     vec![
@@ -61,7 +75,14 @@ pub fn rows() -> Vec<Row> {
         each("revision_at", call!(|db, _| db.revision_at(SystemTime::now()).await?)).quorate_only(),
         each("put", call!(|db, at| db.put(at.key(), at.value()).await?)),
         each("put_with prev_kv", call!(|db, at| db.put_with(at.key(), at.value(), PutOptions::new().prev_kv()).await?)),
-        each("put_with_ttl", call!(|db, at| db.put_with_ttl(at.key(), at.value(), DAY).await?)),
+        each("put_with_ttl", put_with_ttl),
+        each("renew", call!(|db, at| ensure!(db.renew(at.key()).await?))).after(&[put_with_ttl.times(CALLS)]),
+        get_many.row("get_many"),
+        put_many.row("put_many"),
+        each("create", call!(|db, at| ensure!(db.create(at.name(), at.value()).await?.is_applied()))),
+        each("get and put_if", put_if),
+        each("get and delete_if", delete_if),
+        each("add", call!(|db, _| db.add("sum", 1).await?)).without_data(),
         each("delete", call!(|db, at| db.delete(at.key()).await?)),
         call!(|db, at| db.delete_with(at.prefix(), DeleteOptions::new().prefix()).await?).row("delete_with a prefix"),
         each("update", call!(|db, at| db.update(at.key(), |old| old.map(|value| [value, b" "].concat())).await?)),
