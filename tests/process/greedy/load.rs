@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -13,6 +13,7 @@ use quorate_tests::pki::{self, Stream};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinSet;
 use tonic::{Code, Status};
 
@@ -30,6 +31,10 @@ const GRPC_CONNECTIONS: usize = 16;
 /// all of a keyspace's connections, and the others would test nothing.
 const SHARED_CONNECTIONS: usize = 2;
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(200);
+
+/// On the test's runtime, the greedy clients would starve the bystander while they build their requests.
+static RUNTIME: LazyLock<Runtime> =
+    LazyLock::new(|| Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime"));
 
 /// What happened to one connection or call.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -112,6 +117,7 @@ pub fn start(clients: &[&Greedy], entrance: &Entrance, memory_mib: u32, tally: &
     let sockets_max = allowed_sockets() / habits.len();
     let sockets_max = if clients.len() > 1 { sockets_max.min(SHARED_CONNECTIONS * scale) } else { sockets_max };
     let grpc_connections = GRPC_CONNECTIONS.min(sockets_max);
+    let _runtime = RUNTIME.enter();
     let mut tasks = JoinSet::new();
     for (name, habit) in habits {
         let runner = Runner { name, entrance: entrance.clone(), tally: tally.clone() };

@@ -121,7 +121,7 @@ async fn recover(site: &Site, leaves: Leaves) -> Result<()> {
     }
     // A compaction keeps the tombstones of its own revision, so that must be a later one.
     let revision = delete(site::SMALL_KEY).await?.revision;
-    root.kv().compact(CompactionRequest { revision, physical: true }).await?;
+    site.patient_root().await?.kv().compact(CompactionRequest { revision, physical: true }).await?;
     if leaves == Leaves::Keys {
         try_eventually("a put after the compaction", async || root.put("after", "", None).await).await?;
     }
@@ -185,15 +185,6 @@ mod slow {
         }
 
         #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-        async fn a_member_that_is_full_of_keys_restarts_and_compacts() {
-            let port = Port::Plain;
-            let caller = Caller::Anyone;
-            let trial = Trial { row: "long-keys", port, caller, memory_mib: 128, duration: WAIT_TIMEOUT };
-            let Some(tally) = trial.run().await.unwrap() else { return };
-            assert!(tally.has_met_nospace(), "the keys did not reach the limit");
-        }
-
-        #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
         async fn half_sent_logins_without_a_user() {
             sample("half-sent-logins", Port::Plain, Caller::Anonymous).await;
         }
@@ -237,6 +228,15 @@ mod nightly {
                 }
             }
             assert!(failures.is_empty(), "{failures:#?}");
+        }
+
+        #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+        async fn a_member_that_is_full_of_keys_restarts_and_compacts() {
+            let port = Port::Plain;
+            let caller = Caller::Anyone;
+            let trial = Trial { row: "long-keys", port, caller, memory_mib: 128, duration: WAIT_TIMEOUT };
+            let Some(tally) = trial.run().await.unwrap() else { return };
+            assert!(tally.has_met_nospace(), "the keys did not reach the limit");
         }
 
         macro_rules! greedy_tests {

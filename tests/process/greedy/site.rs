@@ -1,5 +1,7 @@
 //! The clusters that greedy clients run against: one for each kind of port, with default limits in a cgroup.
 
+use std::time::Duration;
+
 use anyhow::Result;
 use http::Uri;
 use quorate_client::{Client, ConnectOptions, KeyspaceOptions, TlsOptions};
@@ -162,6 +164,11 @@ impl Site {
         self.root_of(self.keyspace).await
     }
 
+    /// The same, for a call that goes through all that a member can hold, with almost no page cache.
+    pub async fn patient_root(&self) -> Result<Client> {
+        self.connect(self.keyspace, 5 * WAIT_TIMEOUT).await
+    }
+
     /// A new client of each keyspace on that member.
     pub async fn roots(&self) -> Result<Vec<Client>> {
         let mut roots = vec![self.root().await?];
@@ -172,7 +179,11 @@ impl Site {
     }
 
     async fn root_of(&self, keyspace: Option<&str>) -> Result<Client> {
-        let mut options = ConnectOptions::new().timeout(WAIT_TIMEOUT);
+        self.connect(keyspace, WAIT_TIMEOUT).await
+    }
+
+    async fn connect(&self, keyspace: Option<&str>, timeout: Duration) -> Result<Client> {
+        let mut options = ConnectOptions::new().timeout(timeout);
         if self.entrance.has_tls() {
             let [ca, certificate, key] = pki::client_files(self.cluster.dir(), keyspace);
             options = options.tls(TlsOptions::new().ca_file(ca).identity(certificate, key));
