@@ -8,6 +8,9 @@ mod times;
 
 mod slow {
     mod archive;
+}
+
+mod nightly {
     mod model;
 }
 

@@ -91,53 +91,6 @@ impl Production {
 }
 
 #[test]
-fn two_of_three_voters_are_lost() {
-    let Some(mut cluster) = Production::start(&[1, 2, 3], &[4, 5]) else { return };
-    cluster.create("team-a", "a,b,c", &[1, 2, 3]);
-    cluster.create("team-b", "t", &[4, 5]);
-    cluster.eventually(1, "quorate put greeting hello");
-    [2, 3].into_iter().for_each(|number| cluster.site.stop(number, Signal::KILL));
-    cluster.eventually(1, "test $(quorate keyspace list | grep -c unavailable) = 2");
-    assert!(cluster.eventually(1, &recipe("diagnose")).contains("QUORATE CRITICAL"));
-    cluster.assert_serves(4, "team-b");
-
-    cluster.site.stop(1, Signal::TERM);
-    cluster.start_with(1, &recipe("disaster"));
-    assert_eq!(cluster.eventually(1, "quorate get greeting --print-value-only"), "hello\n");
-    cluster.eventually(1, "test $(quorate keyspace status default | grep -c 'follower\\|leader') = 3");
-    cluster.eventually(1, "test $(quorate keyspace list | grep -c unavailable) = 1");
-    let output = cluster.site.run(&cluster.script(1, &recipe("recover-keyspace")));
-    assert!(output.starts_with("Keyspace team-a recovered at revision 100000000"), "{output}");
-    cluster.assert_serves(4, "team-a");
-    cluster.assert_serves(1, "team-b");
-
-    // The lost members return after all.
-    [2, 3].into_iter().for_each(|number| cluster.start_member(number));
-    cluster.eventually(1, "test $(quorate keyspace list | grep -c healthy) = 3");
-    cluster.assert_serves(2, "team-a");
-    assert!((1..=5).all(|number| !cluster.site.data_dir(number).join("removed").exists()));
-
-    // The backup has followed both recoveries.
-    cluster
-        .eventually(1, "quorate --keyspace team-a --user root:secret put after recovery\nquorate put after recovery");
-    cluster.eventually(1, "quorate backup verify file://$PWD/archive");
-
-    // A drill at the address of a member stops nothing.
-    cluster.site.stop(3, Signal::KILL);
-    let archive = format!("file://{}/archive", cluster.site.machine(1).display());
-    // The archive does not hold keyspaces that are limited to zones.
-    let drill =
-        recipe("restore-drill").replace("s3://backups/prod", &format!("{archive} --skip-keyspace team-a,team-b"));
-    cluster.start_with(3, &format!("unset QUORATE_JOIN QUORATE_CLUSTER_SIZE QUORATE_BACKUP_URL\n{drill}"));
-    let keyspaces = cluster.eventually(3, &recipe("restore-drill-check").replace("http:", "https:"));
-    assert!(keyspaces.contains("default"), "{keyspaces}");
-    assert_eq!(cluster.eventually(3, "quorate get greeting --print-value-only"), "hello\n");
-    cluster.eventually(1, "quorate put drill production");
-    cluster.eventually(1, "quorate recover --dry-run | grep 'nothing to recover'");
-    assert_eq!(cluster.eventually(3, "quorate get drill --print-value-only"), "passed\n");
-}
-
-#[test]
 fn the_old_members_return_after_a_recovery_and_after_a_restore() {
     let Some(mut cluster) = Production::start(&[1, 2, 3], &[]) else { return };
     cluster.create("team-a", "a,b,c", &[1, 2, 3]);
@@ -184,4 +137,57 @@ fn the_only_voter_is_lost() {
     // The voter's disk turns out to be readable.
     cluster.site.run(&cluster.script(4, &recipe("save-replica")));
     cluster.assert_serves(4, "team-b-saved");
+}
+
+mod nightly {
+    use super::*;
+
+    #[test]
+    fn two_of_three_voters_are_lost() {
+        let Some(mut cluster) = Production::start(&[1, 2, 3], &[4, 5]) else { return };
+        cluster.create("team-a", "a,b,c", &[1, 2, 3]);
+        cluster.create("team-b", "t", &[4, 5]);
+        cluster.eventually(1, "quorate put greeting hello");
+        [2, 3].into_iter().for_each(|number| cluster.site.stop(number, Signal::KILL));
+        cluster.eventually(1, "test $(quorate keyspace list | grep -c unavailable) = 2");
+        assert!(cluster.eventually(1, &recipe("diagnose")).contains("QUORATE CRITICAL"));
+        cluster.assert_serves(4, "team-b");
+
+        cluster.site.stop(1, Signal::TERM);
+        cluster.start_with(1, &recipe("disaster"));
+        assert_eq!(cluster.eventually(1, "quorate get greeting --print-value-only"), "hello\n");
+        cluster.eventually(1, "test $(quorate keyspace status default | grep -c 'follower\\|leader') = 3");
+        cluster.eventually(1, "test $(quorate keyspace list | grep -c unavailable) = 1");
+        let output = cluster.site.run(&cluster.script(1, &recipe("recover-keyspace")));
+        assert!(output.starts_with("Keyspace team-a recovered at revision 100000000"), "{output}");
+        cluster.assert_serves(4, "team-a");
+        cluster.assert_serves(1, "team-b");
+
+        // The lost members return after all.
+        [2, 3].into_iter().for_each(|number| cluster.start_member(number));
+        cluster.eventually(1, "test $(quorate keyspace list | grep -c healthy) = 3");
+        cluster.assert_serves(2, "team-a");
+        assert!((1..=5).all(|number| !cluster.site.data_dir(number).join("removed").exists()));
+
+        // The backup has followed both recoveries.
+        cluster.eventually(
+            1,
+            "quorate --keyspace team-a --user root:secret put after recovery\nquorate put after recovery",
+        );
+        cluster.eventually(1, "quorate backup verify file://$PWD/archive");
+
+        // A drill at the address of a member stops nothing.
+        cluster.site.stop(3, Signal::KILL);
+        let archive = format!("file://{}/archive", cluster.site.machine(1).display());
+        // The archive does not hold keyspaces that are limited to zones.
+        let drill =
+            recipe("restore-drill").replace("s3://backups/prod", &format!("{archive} --skip-keyspace team-a,team-b"));
+        cluster.start_with(3, &format!("unset QUORATE_JOIN QUORATE_CLUSTER_SIZE QUORATE_BACKUP_URL\n{drill}"));
+        let keyspaces = cluster.eventually(3, &recipe("restore-drill-check").replace("http:", "https:"));
+        assert!(keyspaces.contains("default"), "{keyspaces}");
+        assert_eq!(cluster.eventually(3, "quorate get greeting --print-value-only"), "hello\n");
+        cluster.eventually(1, "quorate put drill production");
+        cluster.eventually(1, "quorate recover --dry-run | grep 'nothing to recover'");
+        assert_eq!(cluster.eventually(3, "quorate get drill --print-value-only"), "passed\n");
+    }
 }

@@ -17,17 +17,17 @@ async fn applications_notice_a_lost_quorum_and_recover(target: Target) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lost_quorum_on_etcd() {
-    applications_notice_a_lost_quorum_and_recover(Target::Etcd).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_quorum_on_a_keyspaces_port() {
     applications_notice_a_lost_quorum_and_recover(Target::Keyspace).await;
 }
 
 mod nightly {
     use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_lost_quorum_on_etcd() {
+        applications_notice_a_lost_quorum_and_recover(Target::Etcd).await;
+    }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn calls_with_passwords_stay_linearizable_when_the_leader_is_cut_off() {

@@ -40,6 +40,11 @@ mod nightly {
     use super::*;
 
     #[test]
+    fn node_simulation_passes_and_is_deterministic() {
+        run("fast", SHORT);
+    }
+
+    #[test]
     fn careless_simulation_passes_and_is_deterministic() {
         simulate(&["--careless", "--twice"]);
     }
@@ -83,11 +88,6 @@ mod nightly {
 
 mod slow {
     use super::*;
-
-    #[test]
-    fn node_simulation_passes_and_is_deterministic() {
-        run("fast", SHORT);
-    }
 
     #[test]
     fn keyspace_simulation_passes_and_is_deterministic() {

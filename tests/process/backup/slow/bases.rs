@@ -31,11 +31,6 @@ fn health(archive: &Archive, cluster: &Cluster) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_long_log_brings_a_base_of_the_default_keyspace() {
-    write_until_base(0).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_long_log_brings_a_base_of_a_named_keyspace() {
     write_until_base(1).await;
 }
@@ -111,5 +106,14 @@ async fn thinned_bases_leave_every_point_restorable() {
         assert!(report.contains(&format!(" to revision {default}\n")), "{report}");
         let has_named = |revision| report.contains(&format!("keyspace named to revision {revision}\n"));
         assert!(has_named(named) || has_named(named + 1), "{report}");
+    }
+}
+
+mod nightly {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_long_log_brings_a_base_of_the_default_keyspace() {
+        write_until_base(0).await;
     }
 }

@@ -188,16 +188,6 @@ fn a_frozen_member() {
 }
 
 #[test]
-fn a_member_that_is_cut_off() {
-    assert_survives(DEFAULT_KEYSPACE, Fault::CutOff);
-}
-
-#[test]
-fn a_killed_member() {
-    assert_survives(DEFAULT_KEYSPACE, Fault::Killed);
-}
-
-#[test]
 fn lost_requests_and_responses() {
     seed_process(1);
     let pauses = during(&mut start(), DEFAULT_KEYSPACE, |fleet| {
@@ -211,6 +201,16 @@ fn lost_requests_and_responses() {
 
 mod nightly {
     use super::*;
+
+    #[test]
+    fn a_killed_member() {
+        assert_survives(DEFAULT_KEYSPACE, Fault::Killed);
+    }
+
+    #[test]
+    fn a_member_that_is_cut_off() {
+        assert_survives(DEFAULT_KEYSPACE, Fault::CutOff);
+    }
 
     #[test]
     fn a_frozen_replica_of_a_named_keyspace() {
