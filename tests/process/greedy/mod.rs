@@ -185,6 +185,15 @@ mod slow {
         }
 
         #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+        async fn one_role_that_grows_with_encryption_on() {
+            let port = Port::Keyspace;
+            let trial =
+                Trial { row: "permissions", port, caller: Caller::Root, memory_mib: 128, duration: WAIT_TIMEOUT };
+            let Some(tally) = trial.run().await.unwrap() else { return };
+            assert!(tally.has_met_nospace(), "the role did not reach the limit");
+        }
+
+        #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
         async fn half_sent_logins_without_a_user() {
             sample("half-sent-logins", Port::Plain, Caller::Anonymous).await;
         }

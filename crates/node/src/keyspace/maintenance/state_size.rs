@@ -13,6 +13,9 @@ const PERMISSION_BYTES: usize = 80;
 
 /// How often a snapshot copies the names and keys while it encodes them.
 const SNAPSHOT_COPIES: usize = 3;
+/// A user or a role is one row. Changing it takes a batch, an encrypted batch, and the engine's old and new page, which
+/// are each up to twice its size. A snapshot may need two more copies meanwhile.
+const LARGEST_ROW_COPIES: usize = 8;
 
 #[derive(Default)]
 pub(super) struct TableSizes {
@@ -44,13 +47,19 @@ fn auth_bytes(auth: &AuthState) -> usize {
         }
     }
     // A change copies all but the keys while a request still uses the previous state.
-    2 * copied_bytes + (1 + SNAPSHOT_COPIES) * text_bytes(auth)
+    let largest_bytes = row_bytes(auth).max().unwrap_or(0);
+    2 * copied_bytes + (1 + SNAPSHOT_COPIES) * text_bytes(auth) + LARGEST_ROW_COPIES * largest_bytes
 }
 
 /// The size of the names and keys, which a snapshot copies.
 pub(crate) fn text_bytes(auth: &AuthState) -> usize {
+    row_bytes(auth).sum()
+}
+
+/// The size of the names and keys in each role and user.
+fn row_bytes(auth: &AuthState) -> impl Iterator<Item = usize> {
     let keys = |role: &Role| role.permissions.iter().map(|permission| permission.range.bytes()).sum::<usize>();
-    let roles = auth.roles().iter().map(|(name, role)| name.len() + keys(role));
+    let roles = auth.roles().iter().map(move |(name, role)| name.len() + keys(role));
     let users = auth.users().iter().map(|(name, user)| name.len() + user.roles.iter().map(String::len).sum::<usize>());
-    roles.chain(users).sum()
+    roles.chain(users)
 }
