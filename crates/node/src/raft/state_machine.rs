@@ -467,7 +467,7 @@ impl<H: ApplyHooks> RaftStateMachine<Types> for StateMachine<H> {
         while let Some((entry, responder)) = entries.try_next().await? {
             let began = Instant::now();
             self.hooks.wait_for_write_buffer().await;
-            self.apply_entry(&bodies.restore(entry).map_err(|error| self.fail(error))?, began)?;
+            self.apply_entry(&bodies.restore(entry)?, began)?;
             if let Some(responder) = responder {
                 responder.send(());
             }
