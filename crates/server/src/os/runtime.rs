@@ -1,5 +1,6 @@
 //! The server's async runtimes, whose threads fit the process's limit and the member's memory.
 
+use super::doorbell::Doorbell;
 use std::io;
 use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
@@ -13,7 +14,7 @@ const MEMORY_PER_THREAD: u64 = 8 << 20;
 const THREAD_KEEP_ALIVE: Duration = Duration::from_secs(1);
 
 pub fn build(memory_bytes: Option<u64>) -> io::Result<Runtime> {
-    builder(memory_bytes).thread_name("quorate").on_thread_start(quorate_node::env::allow_handoff).enable_all().build()
+    Doorbell::build_runtime(builder(memory_bytes).thread_name("quorate").enable_all(), quorate_node::env::allow_handoff)
 }
 
 /// The workers take at most an eighth of the limit, and blocking work half. The rest is for the dedicated threads.
