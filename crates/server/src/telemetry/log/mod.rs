@@ -15,10 +15,11 @@ use quorate_node::LOG_FILTER;
 use std::io::{self, Write};
 use std::sync::OnceLock;
 use tracing::Level;
+use tracing_subscriber::Layer;
+use tracing_subscriber::filter::Targets;
 use tracing_subscriber::fmt::format::JsonFields;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
-use tracing_subscriber::{EnvFilter, Layer};
 
 /// The limit of each output's queue, which is about 20,000 lines.
 const QUEUE_BYTES_MAX: usize = 4 << 20;
@@ -95,11 +96,12 @@ fn start_with(outputs: Vec<Output>, level: Level, format: LogFormat) -> Result<F
 fn install(level: Level, format: LogFormat) {
     // Dependencies stay at `warn` because the network stack is very verbose at debug level.
     let level = level.as_str().to_ascii_lowercase();
-    let filter = EnvFilter::new(format!(
+    let directives = format!(
         "warn,{LOG_FILTER},\
          quorate={level},quorate_server={level},quorate_node={level},\
          quorate_storage={level},quorate_wal={level},quorate_tls={level}"
-    ));
+    );
+    let filter: Targets = directives.parse().expect("the directives are valid at every level");
     let lines = tracing_subscriber::fmt::layer().with_writer(|| FanOut).with_ansi(false);
     let lines = match format {
         LogFormat::Json => {
@@ -111,9 +113,11 @@ fn install(level: Level, format: LogFormat) {
             lines.fmt_fields(JsonFields::new()).event_format(WithKeyspace(etcd_json::EtcdJson)).boxed()
         }
     };
-    let registry = tracing_subscriber::registry().with(lines.with_filter(filter));
+    // A filter of one layer looks the replica's span up on every poll of its tasks.
+    #[cfg(not(feature = "tokio-console"))]
+    let registry = tracing_subscriber::registry().with(lines).with(filter);
     #[cfg(feature = "tokio-console")]
-    let registry = registry.with(console_subscriber::spawn());
+    let registry = tracing_subscriber::registry().with(lines.with_filter(filter)).with(console_subscriber::spawn());
     // An embedding program may have installed its own subscriber.
     drop(registry.try_init());
 }
