@@ -90,7 +90,13 @@ mod tests {
         peers.members.lock().get_mut(&MemberId::new(2)).unwrap().queue = queue;
         let peer = async {
             for _ in 0..CHUNK {
-                sent.recv().await.unwrap().responder.send(Ok(PeerResponse::LeaseRenew(Default::default()))).unwrap();
+                sent.recv()
+                    .await
+                    .unwrap()
+                    .responder
+                    .unwrap()
+                    .send(Ok(PeerResponse::LeaseRenew(Default::default())))
+                    .unwrap();
             }
         };
         let ids = vec![1; 2 * WINDOW];

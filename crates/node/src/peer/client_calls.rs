@@ -5,7 +5,7 @@ use super::{Outgoing, PeerError, PeerRequest, PeerResponse, Peers, QUEUE_MAX, Re
 use crate::common::ids::Recipient;
 use quorate_core::MemberId;
 use std::sync::Arc;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 
 impl Peers {
     /// Sends a request, and waits for as long as the member keeps responding to pings.
@@ -33,10 +33,8 @@ impl Peers {
             peer.runtime.spawn(Link { traffic: Arc::default(), ..peer.link.clone() }.run(requests));
             queue
         });
-        let (responder, response) = oneshot::channel();
-        queue
-            .try_send(Outgoing { group: Recipient::DEFAULT, request, responder })
-            .map_err(|_| PeerError::Overloaded)?;
+        let (outgoing, response) = Outgoing::new(Recipient::DEFAULT, request);
+        queue.try_send(outgoing).map_err(|_| PeerError::Overloaded)?;
         Ok(response)
     }
 }

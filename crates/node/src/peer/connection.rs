@@ -6,8 +6,8 @@ use super::log_throttle::LogThrottle;
 use super::round_trip::PROBE_INTERVAL;
 use super::witness::{Direction, Positions, RolledBack};
 use super::{
-    Identity, KnownDirectory, OnRejection, Outgoing, PeerError, PeerUrls, ResponseReceiver, Traffic, await_response,
-    transfer_time,
+    Identity, KnownDirectory, ONE_WAY_ID, OnRejection, Outgoing, PeerError, PeerUrls, Responder, ResponseReceiver,
+    Traffic, await_response, transfer_time,
 };
 use crate::common::ids::Recipient;
 use crate::env::{ByteStream, Env};
@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::io::{AsyncWriteExt, ReadHalf, WriteHalf};
-use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, MissedTickBehavior};
 
 /// Maximum requests awaiting a response on one connection.
@@ -48,8 +48,8 @@ pub(crate) struct Connection {
 impl Connection {
     /// Sends a request. A full queue or a lost connection is reported through the receiver.
     pub(crate) fn send(&self, group: Recipient, request: PeerRequest) -> ResponseReceiver {
-        let (responder, receiver) = oneshot::channel();
-        self.enqueue(Outgoing { group, request, responder });
+        let (outgoing, receiver) = Outgoing::new(group, request);
+        self.enqueue(outgoing);
         receiver
     }
 
@@ -62,8 +62,7 @@ impl Connection {
             }
         };
         self.traffic.send_failed();
-        // The caller may have stopped waiting.
-        let _ = outgoing.responder.send(Err(error));
+        outgoing.fail(error);
     }
 
     /// Sends a request and waits for the response.
@@ -83,7 +82,7 @@ struct PendingRequest {
     bytes: usize,
     /// Whether it forwards writes, which cannot be sent again.
     is_write: bool,
-    responder: oneshot::Sender<Result<PeerResponse, PeerError>>,
+    responder: Responder,
 }
 
 type PendingRequests = Arc<Mutex<HashMap<u64, PendingRequest>>>;
@@ -231,7 +230,7 @@ async fn write_requests(
     positions: Positions,
     compressed: CompressedFrames,
 ) {
-    let mut next_id: u64 = 1;
+    let mut next_id = ONE_WAY_ID + 1;
     let mut batch = Vec::with_capacity(WRITE_BATCH);
     let mut out = BytesMut::new();
     loop {
@@ -245,20 +244,24 @@ async fn write_requests(
         // Once per batch is enough.
         let mut wal_position = positions.own();
         let sent_at = Instant::now();
-        for Outgoing { group, request, responder } in batch.drain(..) {
+        for outgoing in batch.drain(..) {
             if pending.lock().len() >= PENDING_REQUESTS_MAX {
-                let _ = responder.send(Err(PeerError::Overloaded));
+                outgoing.fail(PeerError::Overloaded);
                 continue;
             }
+            let Outgoing { group, request, responder } = outgoing;
+            let id = if responder.is_some() { next_id } else { ONE_WAY_ID };
             let wal_position = std::mem::take(&mut wal_position);
             let chunk = if let PeerRequest::SnapshotChunk(chunk) = &request { Some(chunk) } else { None };
             let is_write = matches!(request, PeerRequest::Forward(_));
             let may_compress = compressed.includes(chunk);
-            let request = pb::Request { id: next_id, group: group.get(), kind: Some(request), wal_position };
+            let request = pb::Request { id, group: group.get(), kind: Some(request), wal_position };
             let before = out.len();
             frame::encode_compressed(&request, may_compress, &mut out);
-            pending.lock().insert(next_id, PendingRequest { sent_at, bytes: out.len() - before, is_write, responder });
-            next_id += 1;
+            if let Some(responder) = responder {
+                pending.lock().insert(id, PendingRequest { sent_at, bytes: out.len() - before, is_write, responder });
+                next_id += 1;
+            }
         }
         traffic.begin_write(out.len());
         // If the peer is unreachable, the kernel would keep retransmitting for minutes.
@@ -280,7 +283,7 @@ async fn write_requests(
     closed.notify_one();
     queue.close();
     while let Some(outgoing) = queue.recv().await {
-        let _ = outgoing.responder.send(Err(PeerError::NotConnected("connection lost".into())));
+        outgoing.fail(PeerError::NotConnected("connection lost".into()));
     }
     fail_pending(&pending);
     // Shut down last, because this may wait for the peer.
@@ -474,19 +477,15 @@ impl Link {
 
     /// Builds a request that any member responds to immediately, and records its round-trip time.
     fn probe(&self) -> Outgoing {
-        let (responder, receiver) = oneshot::channel();
+        let request = PeerRequest::ClusterInfo(pb::ClusterInfo { confirm: false });
+        let (outgoing, receiver) = Outgoing::new(Recipient::DEFAULT, request);
         tokio::spawn(time_response(receiver, self.traffic.clone()));
-        Outgoing {
-            group: Recipient::DEFAULT,
-            request: PeerRequest::ClusterInfo(pb::ClusterInfo { confirm: false }),
-            responder,
-        }
+        outgoing
     }
 
     fn reject(&self, outgoing: Outgoing, error: &PeerError) {
         self.traffic.send_failed();
-        // The caller may have stopped waiting.
-        let _ = outgoing.responder.send(Err(error.clone()));
+        outgoing.fail(error.clone());
     }
 
     fn report(&self, error: &PeerError, reason: pb::Refusal) {
@@ -512,6 +511,7 @@ mod tests {
     use super::*;
     use crate::peer::LINK_BYTES_PER_MS;
     use tokio::io::{duplex, split};
+    use tokio::sync::oneshot;
 
     #[tokio::test(start_paused = true)]
     async fn recent_request_does_not_time_out() {
@@ -570,9 +570,8 @@ mod tests {
             Positions::default(),
             CompressedFrames::None,
         ));
-        let (responder, _outcome) = oneshot::channel();
         let request = PeerRequest::Forward(pb::Forward { batch: vec![7; 100].into(), term: 1 });
-        assert!(queue.send(Outgoing { group: Recipient::DEFAULT, request, responder }).await.is_ok());
+        assert!(queue.send(Outgoing::new(Recipient::DEFAULT, request).0).await.is_ok());
         let request: pb::Request = FrameReader::new(remote).next().await.unwrap();
         assert_eq!(request.id, 1);
     }
@@ -593,9 +592,9 @@ mod tests {
             Positions::default(),
             CompressedFrames::None,
         ));
-        let (responder, outcome) = oneshot::channel();
         let request = PeerRequest::Forward(pb::Forward { batch: vec![0; 100].into(), term: 1 });
-        assert!(queue.send(Outgoing { group: Recipient::DEFAULT, request, responder }).await.is_ok());
+        let (outgoing, outcome) = Outgoing::new(Recipient::DEFAULT, request);
+        assert!(queue.send(outgoing).await.is_ok());
         tokio::time::sleep(Duration::from_secs(1)).await;
         closed.notify_one();
         assert!(matches!(outcome.await, Ok(Err(PeerError::Lost))));

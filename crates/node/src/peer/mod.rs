@@ -100,7 +100,27 @@ pub(crate) type ResponseReceiver = oneshot::Receiver<Result<PeerResponse, PeerEr
 pub(crate) struct Outgoing {
     group: Recipient,
     request: PeerRequest,
-    responder: oneshot::Sender<Result<PeerResponse, PeerError>>,
+    /// `None` if the peer need not respond.
+    responder: Option<Responder>,
+}
+
+type Responder = oneshot::Sender<Result<PeerResponse, PeerError>>;
+
+/// The ID of a request that needs no response. An older version responds anyway, and that response is ignored.
+const ONE_WAY_ID: u64 = 0;
+
+impl Outgoing {
+    fn new(group: Recipient, request: PeerRequest) -> (Self, ResponseReceiver) {
+        let (responder, receiver) = oneshot::channel();
+        (Self { group, request, responder: Some(responder) }, receiver)
+    }
+
+    fn fail(self, error: PeerError) {
+        if let Some(responder) = self.responder {
+            // The caller may have stopped waiting.
+            let _ = responder.send(Err(error));
+        }
+    }
 }
 
 /// This member's identity, as sent in the handshake.
@@ -354,28 +374,29 @@ impl Peers {
 
     /// Sends a request. Requests to one member are sent in order.
     pub(crate) fn send(&self, member: MemberId, group: Recipient, request: PeerRequest) -> ResponseReceiver {
-        self.enqueue(member, group, request, false)
+        let (outgoing, receiver) = Outgoing::new(group, request);
+        self.enqueue(member, outgoing, false);
+        receiver
+    }
+
+    /// As [`Self::send`], without a response. The caller does not learn whether the request arrives.
+    pub(crate) fn send_one_way(&self, member: MemberId, group: Recipient, request: PeerRequest) {
+        self.enqueue(member, Outgoing { group, request, responder: None }, false);
     }
 
     /// Sends a small request on the heartbeats' connection, so that it never waits behind appends or their dialing.
     pub(crate) fn send_heartbeat(&self, member: MemberId, group: Recipient, request: PeerRequest) -> ResponseReceiver {
-        self.enqueue(member, group, request, true)
+        let (outgoing, receiver) = Outgoing::new(group, request);
+        self.enqueue(member, outgoing, true);
+        receiver
     }
 
-    fn enqueue(
-        &self,
-        member: MemberId,
-        group: Recipient,
-        request: PeerRequest,
-        is_heartbeat: bool,
-    ) -> ResponseReceiver {
-        let (responder, receiver) = oneshot::channel();
-        let outgoing = Outgoing { group, request, responder };
-        let rejected = match self.members.lock().get(&member) {
+    fn enqueue(&self, member: MemberId, outgoing: Outgoing, is_heartbeat: bool) {
+        let (rejected, error) = match self.members.lock().get(&member) {
             Some(peer) => {
                 let queue = if is_heartbeat { &peer.heartbeats } else { &peer.queue };
                 match queue.try_send(outgoing) {
-                    Ok(()) => return receiver,
+                    Ok(()) => return,
                     Err(mpsc::error::TrySendError::Full(outgoing)) => {
                         self.traffic(member).send_failed();
                         (outgoing, PeerError::Overloaded)
@@ -387,9 +408,7 @@ impl Peers {
             }
             None => (outgoing, PeerError::NotConnected("no such member".into())),
         };
-        // Cannot fail, because the receiver is still in scope.
-        let _ = rejected.0.responder.send(Err(rejected.1));
-        receiver
+        rejected.fail(error);
     }
 
     /// Sends a request and waits for the response.

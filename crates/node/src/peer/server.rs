@@ -5,7 +5,7 @@ use super::error::AppendFailure;
 use super::frame::{self, FrameReader};
 use super::log_throttle::LogThrottle;
 use super::witness::{Direction, Positions};
-use super::{Traffic, Witness, autopilot};
+use super::{ONE_WAY_ID, Traffic, Witness, autopilot};
 use crate::common::error_code::NO_REPLICA;
 use crate::common::ids::Recipient;
 use crate::env::{Accepted, BoxFuture, ByteStream, Listener};
@@ -478,10 +478,12 @@ async fn write_responses(
     positions: Positions,
     compressed: CompressedFrames,
 ) {
-    let mut batch = Vec::with_capacity(64);
+    let mut batch: Vec<pb::Response> = Vec::with_capacity(64);
     let mut out = BytesMut::new();
     while responses.recv_many(&mut batch, 64).await > 0 {
-        batch[0].wal_position = positions.own();
+        batch.retain(|response| response.id != ONE_WAY_ID);
+        let Some(first) = batch.first_mut() else { continue };
+        first.wal_position = positions.own();
         for mut response in batch.drain(..) {
             response.cannot_dial_back = traffic.cannot_be_dialled.load(Relaxed);
             let chunk = if let Some(PeerResponse::PullChunk(chunk)) = &response.kind { Some(chunk) } else { None };

@@ -191,7 +191,7 @@ impl<H: ApplyHooks> EarlyCommitter<H> {
             let keeps_up = matched.is_some_and(|index| entry.index <= index + LAG_ENTRIES_MAX);
             if keeps_up && !self.matches.has_lost_entries(follower, replication) {
                 // If it is lost, or the follower is too old to understand it, the commit arrives as usual.
-                drop(self.view.peers.send(follower, replica.into(), pb::request::Kind::LeaderDurable(announcement)));
+                self.view.peers.send_one_way(follower, replica.into(), pb::request::Kind::LeaderDurable(announcement));
             }
         }
     }

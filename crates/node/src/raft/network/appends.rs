@@ -1,12 +1,13 @@
 //! Sends appends to one follower without waiting for each response, and checks the responses.
 //!
-//! The follower responds in order, so only the oldest append has a timer.
+//! The follower responds in order, so only the oldest append has a timer. An append that only announces a commit gets no
+//! response, which would repeat that to the entries before it. If it is lost, the next append or heartbeat has the commit.
 
 use super::{Network, RpcResult, network_error, rpc_error};
 use crate::peer::{PeerError, ResponseReceiver, extra_slots, transfer_time};
 use crate::raft::codec;
 use crate::raft::follower_matches::Replication;
-use crate::raft::types::{Types, Vote};
+use crate::raft::types::{RaftLogId, Types, Vote};
 use futures::future::OptionFuture;
 use futures::stream::{BoxStream, Stream, StreamExt};
 use openraft::errors::{RPCError, Unreachable};
@@ -34,7 +35,7 @@ pub(super) fn pipeline(
 ) -> BoxStream<'_, RpcResult<AppendResult<Types>>> {
     let ended = network.leadership_ended.subscribe();
     // Boxed, because the stream moves its state for every result.
-    let appends = Box::new(Appends { network, input: Some(input), inflight: VecDeque::new() });
+    let appends = Box::new(Appends { network, input: Some(input), inflight: VecDeque::new(), last_entry: None });
     let stream = futures::stream::unfold(Some((appends, ended)), |state| async move {
         let (mut appends, mut ended) = state?;
         // openraft polls a stream to its end even after it has stopped, which would keep the store open.
@@ -67,6 +68,8 @@ struct Appends<'a, S> {
     /// `None` once it has ended.
     input: Option<S>,
     inflight: VecDeque<InflightAppend>,
+    /// The latest entry that this stream has sent whole.
+    last_entry: Option<RaftLogId>,
 }
 
 impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Appends<'_, S> {
@@ -112,7 +115,12 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Appends<'_, S> {
             tracing::warn!(to, "follower is blocking log purge; sending it a snapshot");
             return Err(network_error("follower needs a snapshot".into()));
         }
-        self.inflight.push_back(self.network.send_append(request)?);
+        if request.entries.is_empty() && self.last_entry.is_some() && request.prev_log_id == self.last_entry {
+            return self.network.announce_commit(request);
+        }
+        let sent = self.network.send_append(request)?;
+        self.last_entry = request.entries.last().filter(|_| !sent.is_catalog_only).map(|entry| entry.log_id);
+        self.inflight.push_back(sent);
         Ok(())
     }
 
@@ -180,6 +188,11 @@ impl Network {
             self.peers.send(self.target, self.group.into(), request)
         };
         Ok(InflightAppend { vote, at, bytes, is_catalog_only, matched, response })
+    }
+
+    fn announce_commit(&self, request: &AppendEntriesRequest<Types>) -> RpcResult<()> {
+        self.peers.send_one_way(self.target, self.group.into(), PeerRequest::Append(self.encode_append(request)?));
+        Ok(())
     }
 
     fn replication(&self, vote: Vote) -> Replication {
