@@ -129,10 +129,10 @@ impl ReadView {
         self.generation.find_in_memory(rev)
     }
 
-    /// Like [`View::record`], for a large list: the record does not evict another from the cache.
+    /// Like [`View::record`], for a large list: the record is cached only if it is listed again, and evicts no other.
     pub fn listed_record(&self, rev: Rev) -> Result<Record> {
         let generation = &self.generation;
-        generation.require(rev, generation.find_with(rev, |record| _ = generation.cache.insert_if_free(record))?)
+        generation.require(rev, generation.find_with(rev, |record| _ = generation.cache.insert_listed(record))?)
     }
 
     /// Like [`ReadView::listed_record`] for each of `revs`, which should be sorted. Passes the records to `visit` in any
@@ -158,7 +158,7 @@ impl ReadView {
             let (Some(index), Ok(ControlFlow::Continue(()))) = (uncached.next(), &outcome) else { return };
             let row = row.map(Bytes::copy_from_slice).ok_or_else(|| rows::corrupt(key, "the record is missing"));
             outcome = row.and_then(|row| dictionaries.decode_record(key, revs[index], row)).map(|stored| {
-                has_space = has_space && generation.cache.insert_if_free(&stored.record);
+                has_space = has_space && generation.cache.insert_listed(&stored.record);
                 visit(index, stored.record)
             });
         });

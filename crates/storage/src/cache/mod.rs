@@ -3,6 +3,9 @@
 //! The stores of one member share a cache, so that the busy ones get the memory that the idle ones do not use. A record
 //! that is read once displaces only others of its kind, and a large list displaces none.
 
+mod doorkeeper;
+
+use doorkeeper::Doorkeeper;
 use parking_lot::RwLock;
 use quick_cache::Weighter;
 use quick_cache::sync::{Cache, DefaultLifecycle};
@@ -35,6 +38,7 @@ type Hasher = BuildHasherDefault<DefaultHasher>;
 #[doc(hidden)]
 pub struct SharedCache {
     records: Cache<Key, Arc<Entry>, ByteWeighter, Hasher>,
+    listed: Doorkeeper,
     bytes_max: u64,
     /// Up to this size, the cache takes every new record.
     unread_bytes_max: u64,
@@ -81,14 +85,17 @@ impl SharedCache {
     /// Allocates nothing until records are cached.
     pub fn new(bytes_max: usize) -> Arc<Self> {
         let bytes_max = bytes_max as u64;
+        let entries = (bytes_max / TYPICAL_ENTRY_BYTES).clamp(16, ESTIMATED_ENTRIES_MAX);
         let options = quick_cache::OptionsBuilder::new()
-            .estimated_items_capacity((bytes_max / TYPICAL_ENTRY_BYTES).clamp(16, ESTIMATED_ENTRIES_MAX) as usize)
+            .estimated_items_capacity(entries as usize)
             .weight_capacity(bytes_max)
             .shards(SHARDS)
             .build()
             .expect("both capacities are set");
         Arc::new(Self {
             records: Cache::with_options(options, ByteWeighter, Hasher::default(), DefaultLifecycle::default()),
+            // A list of small records that just fits must still be known when it is repeated.
+            listed: Doorkeeper::new(entries * 2),
             bytes_max,
             unread_bytes_max: UNREAD_BYTES_MAX.min(bytes_max / 8),
             owners: AtomicU64::new(0),
@@ -184,9 +191,12 @@ impl RecordCache {
         self.part.read().insert(record);
     }
 
-    /// Inserts a record unless that would evict another, and returns whether it did. Finding out locks every shard.
-    pub fn insert_if_free(&self, record: &Record) -> bool {
+    /// Inserts a record that a list has read before, unless that would evict another. Returns `false` once it would.
+    pub fn insert_listed(&self, record: &Record) -> bool {
         let part = self.part.read();
+        if !part.cache.listed.is_known((part.number, record.rev)) {
+            return true;
+        }
         // Shards fill unevenly, so stop a little early.
         let has_space = part.cache.records.weight() < part.cache.records.capacity() / 8 * 7;
         if has_space {
@@ -228,6 +238,24 @@ mod tests {
         Record { rev: Rev::new(main, 0), key: "key".into(), change, replaces }
     }
 
+    fn list_twice(cache: &RecordCache, revisions: std::ops::Range<i64>) {
+        revisions.flat_map(|main| [main; 2]).for_each(|main| _ = cache.insert_listed(&put(main, None)));
+    }
+
+    #[test]
+    fn a_list_is_cached_only_when_it_is_repeated() {
+        for (revisions, records_each) in [(2000, 1), (20, 100), (1, 2000)] {
+            let cache = RecordCache::new(SharedCache::new(1 << 20));
+            let [first, second] = [(); 2].map(|()| {
+                for (main, sub) in (1..=revisions).flat_map(|main| (0..records_each).map(move |sub| (main, sub))) {
+                    cache.insert_listed(&Record { rev: Rev::new(Revision::new(main), sub), ..put(main, None) });
+                }
+                cache.shared().records.len()
+            });
+            assert!(first < 2000 / 8 && second == 2000, "{first} and {second} of {revisions} revisions");
+        }
+    }
+
     #[test]
     fn writes_alone_leave_the_cache_mostly_empty_but_keep_what_was_read() {
         let cache = RecordCache::new(SharedCache::new(1 << 20));
@@ -250,7 +278,7 @@ mod tests {
             newest = Some(record.rev);
         }
         assert_eq!(cache.shared().records.len(), 1);
-        (100..100_000).for_each(|main| _ = cache.insert_if_free(&put(main, None)));
+        list_twice(&cache, 100..100_000);
         assert!(cache.get(newest.unwrap()).is_some() && cache.get(put(100, None).rev).is_some());
         assert!(cache.get(put(99_999, None).rev).is_none());
     }
@@ -259,7 +287,7 @@ mod tests {
     fn stores_share_the_memory_but_not_the_records_and_a_closed_one_frees_its_part() {
         let shared = SharedCache::new(1 << 20);
         let [busy, idle] = [(); 2].map(|()| RecordCache::new(shared.clone()));
-        (1..100_000).for_each(|main| _ = busy.insert_if_free(&put(main, None)));
+        list_twice(&busy, 1..100_000);
         assert!(busy.bytes() > 3 << 18 && busy.bytes() <= 1 << 20);
         assert_eq!((idle.get(put(1, None).rev), idle.bytes()), (None, 0));
         idle.insert(put(1, None));
