@@ -111,12 +111,27 @@ pub struct EndpointHealth {
 }
 
 /// Rendered output.
-#[derive(Debug, Default, Clone, PartialEq, Eq)]
+#[derive(Debug, Default)]
 pub(crate) struct Streams {
     /// For standard output.
     pub out: Vec<u8>,
     /// For standard error.
     pub err: Vec<u8>,
+    /// The outcome of printing the start of `out` early. `None` keeps all of it.
+    printed: Option<Result<(), CliError>>,
+}
+
+impl Streams {
+    /// Call it after each key, so that the text of a long list never has to fit in memory.
+    fn print_if_full(&mut self) {
+        const BYTES_MAX: usize = 64 << 10;
+        if let Some(printed) = self.printed.as_mut().filter(|_| self.out.len() >= BYTES_MAX) {
+            if printed.is_ok() {
+                *printed = write(&self.out, io::stdout().lock());
+            }
+            self.out.clear();
+        }
+    }
 }
 
 /// A format with its options.
@@ -133,7 +148,8 @@ pub struct Printer {
 impl Printer {
     /// Prints a response.
     pub fn print(&self, reply: Reply<'_>) -> Result<(), CliError> {
-        let mut streams = self.render(reply)?;
+        let mut streams = self.render(reply, Streams { printed: Some(Ok(())), ..Streams::default() })?;
+        streams.printed.transpose()?;
         // As with `cat`, keys and values appear as they are. Names, which other users choose, must not control the terminal.
         let is_data =
             matches!(reply, Reply::Put(_) | Reply::Get(_) | Reply::Delete(_) | Reply::Txn(_) | Reply::Watch(_));
@@ -145,8 +161,7 @@ impl Printer {
     }
 
     /// Renders a response, or fails if the format does not support it.
-    pub(crate) fn render(&self, reply: Reply<'_>) -> Result<Streams, CliError> {
-        let mut streams = Streams::default();
+    fn render(&self, reply: Reply<'_>, mut streams: Streams) -> Result<Streams, CliError> {
         let supported = match self.format {
             Format::Simple => {
                 simple::render(reply, *self, &mut streams);
@@ -156,7 +171,7 @@ impl Printer {
                 json::render(reply, self.hex, &mut streams.out);
                 true
             }
-            Format::Fields => fields::render(reply, self.hex, &mut streams.out),
+            Format::Fields => fields::render(reply, self.hex, &mut streams),
             Format::Table => table::render(reply, &mut streams.out),
             Format::Protobuf => protobuf::render(reply, &mut streams.out),
         };

@@ -13,16 +13,16 @@ use super::{Printer, Reply, Streams, alarm_name, event_type_name, put};
 use crate::go_compat;
 
 pub(super) fn render(reply: Reply<'_>, printer: Printer, streams: &mut Streams) {
-    let Streams { out, err } = streams;
+    let Streams { out, err, .. } = streams;
     match reply {
-        Reply::Put(response) => render_put(response, printer, out),
-        Reply::Get(response) => render_get(response, printer, out),
-        Reply::Delete(response) => render_delete(response, printer, out),
-        Reply::Txn(response) => render_txn(response, printer, out),
+        Reply::Put(response) => render_put(response, printer, streams),
+        Reply::Get(response) => render_get(response, printer, streams),
+        Reply::Delete(response) => render_delete(response, printer, streams),
+        Reply::Txn(response) => render_txn(response, printer, streams),
         Reply::Watch(response) => {
             for event in &response.events {
-                put!(out, "{}", event_type_name(event));
-                event.prev_kv.iter().chain(&event.kv).for_each(|kv| render_kv(kv, printer, out));
+                put!(streams.out, "{}", event_type_name(event));
+                event.prev_kv.iter().chain(&event.kv).for_each(|kv| render_kv(kv, printer, streams));
             }
         }
         Reply::LeaseGrant(r) => put!(out, "lease {:016x} granted with TTL({}s)", r.id, r.ttl),
@@ -130,39 +130,40 @@ fn render_permission(permission: &Permission, out: &mut Vec<u8>) {
     put!(out, "");
 }
 
-fn render_put(response: &PutResponse, printer: Printer, out: &mut Vec<u8>) {
-    put!(out, "OK");
-    response.prev_kv.iter().for_each(|kv| render_kv(kv, printer, out));
+fn render_put(response: &PutResponse, printer: Printer, streams: &mut Streams) {
+    put!(streams.out, "OK");
+    response.prev_kv.iter().for_each(|kv| render_kv(kv, printer, streams));
 }
 
-fn render_get(response: &RangeResponse, printer: Printer, out: &mut Vec<u8>) {
-    response.kvs.iter().for_each(|kv| render_kv(kv, printer, out));
+fn render_get(response: &RangeResponse, printer: Printer, streams: &mut Streams) {
+    response.kvs.iter().for_each(|kv| render_kv(kv, printer, streams));
 }
 
-fn render_delete(response: &DeleteRangeResponse, printer: Printer, out: &mut Vec<u8>) {
-    put!(out, "{}", response.deleted);
-    response.prev_kvs.iter().for_each(|kv| render_kv(kv, printer, out));
+fn render_delete(response: &DeleteRangeResponse, printer: Printer, streams: &mut Streams) {
+    put!(streams.out, "{}", response.deleted);
+    response.prev_kvs.iter().for_each(|kv| render_kv(kv, printer, streams));
 }
 
-fn render_txn(response: &TxnResponse, printer: Printer, out: &mut Vec<u8>) {
-    put!(out, "{}", if response.succeeded { "SUCCESS" } else { "FAILURE" });
+fn render_txn(response: &TxnResponse, printer: Printer, streams: &mut Streams) {
+    put!(streams.out, "{}", if response.succeeded { "SUCCESS" } else { "FAILURE" });
     for operation in &response.responses {
-        put!(out, "");
+        put!(streams.out, "");
         match &operation.response {
-            Some(Response::ResponseRange(response)) => render_get(response, printer, out),
-            Some(Response::ResponsePut(response)) => render_put(response, printer, out),
-            Some(Response::ResponseDeleteRange(response)) => render_delete(response, printer, out),
-            Some(Response::ResponseTxn(response)) => render_txn(response, printer, out),
+            Some(Response::ResponseRange(response)) => render_get(response, printer, streams),
+            Some(Response::ResponsePut(response)) => render_put(response, printer, streams),
+            Some(Response::ResponseDeleteRange(response)) => render_delete(response, printer, streams),
+            Some(Response::ResponseTxn(response)) => render_txn(response, printer, streams),
             None => {}
         }
     }
 }
 
-fn render_kv(kv: &KeyValue, printer: Printer, out: &mut Vec<u8>) {
+fn render_kv(kv: &KeyValue, printer: Printer, streams: &mut Streams) {
     if !printer.values_only {
-        render_bytes(&kv.key, printer.hex, out);
+        render_bytes(&kv.key, printer.hex, &mut streams.out);
     }
-    render_bytes(&kv.value, printer.hex, out);
+    render_bytes(&kv.value, printer.hex, &mut streams.out);
+    streams.print_if_full();
 }
 
 fn render_bytes(bytes: &[u8], hex: bool, out: &mut Vec<u8>) {

@@ -37,12 +37,12 @@ fn check_with(reply: Reply<'_>, hex: bool, expected: Expect) {
     for format in Format::value_variants() {
         let printer = Printer { format: *format, hex, values_only: false };
         text += &format!("-- {format:?}\n");
-        match printer.render(reply) {
-            Ok(Streams { out, err }) if *format == Format::Protobuf => {
+        match printer.render(reply, Streams::default()) {
+            Ok(Streams { out, err, .. }) if *format == Format::Protobuf => {
                 assert!(err.is_empty());
                 text += &format!("{} bytes\n", out.len());
             }
-            Ok(Streams { out, err }) => {
+            Ok(Streams { out, err, .. }) => {
                 text += &out
                     .utf8_chunks()
                     .map(|c| format!("{}{}", c.valid(), c.invalid().escape_ascii()))
@@ -167,7 +167,7 @@ fn get() {
 fn values_are_printed_as_raw_bytes() {
     let response = RangeResponse { kvs: vec![pair("a", b"x\xff\0")], ..Default::default() };
     let printer = Printer { format: Format::Simple, hex: false, values_only: true };
-    assert_eq!(printer.render(Reply::Get(&response)).unwrap().out, b"x\xff\0\n");
+    assert_eq!(printer.render(Reply::Get(&response), Streams::default()).unwrap().out, b"x\xff\0\n");
 }
 
 #[test]
