@@ -125,11 +125,9 @@ fn collect<V: View>(view: &V, request: &RangeRequest, at: Revision, hits_max: us
     let mut shortlist = Shortlist::of(request);
     let mut take = |key: &[u8], meta: KeyMeta| {
         seen += 1;
-        if passes_filters(request, &meta) {
+        if passes_filters(request, &meta) && shortlist.as_mut().is_none_or(|list| list.admits(&meta, &mut hits)) {
             charged = view.keep(size_of::<Hit>() + if request.keys_only { key.len() } else { 0 });
-            if shortlist.as_mut().is_none_or(|shortlist| shortlist.admits(&meta, &mut hits)) {
-                hits.push(Hit { key: hit_key(request, &mut copier, key), meta });
-            }
+            hits.push(Hit { key: hit_key(request, &mut copier, key), meta });
         }
         if hits.len() == hits_max || charged.is_err() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     };

@@ -20,6 +20,11 @@ use tokio::task::JoinHandle;
 /// The keys and bytes read before yielding to other requests.
 const KEYS_PER_STEP: usize = 1000;
 const BYTES_PER_STEP: usize = 1 << 20;
+/// The keys that a read which cannot be split may look at without a thread of its own. Looking at this many in the index
+/// takes about as long as starting that thread. [`BYTES_PER_STEP`] limits the records.
+const SHORT_READ_KEYS_MAX: usize = 8000;
+/// On its thread, such a read is charged for this many bytes at a time, because the budget has a lock.
+const UNCHARGED_BYTES_MAX: usize = 32 << 10;
 
 /// After its first step, a range is read in parts of this many keys, each by a task of its own.
 const KEYS_PER_PART: usize = 250;
@@ -289,11 +294,12 @@ fn try_step<T>(
     read: &impl Fn(&BoundedView<'_>) -> Result<T, Error>,
     source: Source,
 ) -> (Option<Result<T, Error>>, bool) {
-    let bytes_max = if share.needs_small_steps() { STEP_BYTES } else { BYTES_PER_STEP };
+    let (keys_max, bytes_max) =
+        if share.needs_small_steps() { (KEYS_PER_STEP, STEP_BYTES) } else { (SHORT_READ_KEYS_MAX, BYTES_PER_STEP) };
     let spent = Cell::new((0, 0));
     let spend = |keys: usize, bytes: usize| {
         let (all_keys, all_bytes) = spent.get();
-        if all_keys >= KEYS_PER_STEP || all_bytes >= bytes_max {
+        if all_keys >= keys_max || all_bytes >= bytes_max {
             // This error only aborts the read. The caller never sees it.
             return Err(Error::TooManyAnswerBytes);
         }
@@ -319,13 +325,20 @@ pub(crate) fn run_to_completion<T>(
     is_canceled: &dyn Fn() -> bool,
     read: &impl Fn(&BoundedView<'_>) -> Result<T, Error>,
 ) -> Result<T, Error> {
-    let spend = |keys: usize, bytes: usize| {
+    let uncharged = Cell::new((0, 0));
+    let charge = || {
+        let (keys, bytes) = uncharged.take();
         share.record(fair_share::cost_bytes(keys, bytes));
         if is_canceled() { Err(Error::Stopped) } else { read_permit.charge(bytes) }
     };
+    let spend = |keys: usize, bytes: usize| {
+        uncharged.update(|(all_keys, all_bytes)| (all_keys + keys, all_bytes + bytes));
+        let (keys, bytes) = uncharged.get();
+        if fair_share::cost_bytes(keys, bytes) < UNCHARGED_BYTES_MAX { Ok(()) } else { charge() }
+    };
     let view = BoundedView::new(view, &spend);
     let outcome = read(&view);
-    view.into_abort().map_or(outcome, Err)
+    view.into_abort().map_or_else(charge, Err).and(outcome)
 }
 
 #[cfg(test)]
