@@ -21,7 +21,7 @@ fn save(quorate: &Quorate, cluster: &Cluster) -> PathBuf {
 
 /// Stops an etcd that has only just started, with all its writes in its database.
 ///
-/// etcd serves before it handles SIGTERM, so the signal may still kill it outright. A snapshot makes it commit first.
+/// A snapshot makes it commit first, so that the test does not depend on how it handles an early SIGTERM.
 async fn stop_new_etcd(quorate: &Quorate, cluster: &mut Cluster) {
     save(quorate, cluster);
     cluster.terminate(0).await;
