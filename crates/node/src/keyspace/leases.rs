@@ -105,10 +105,7 @@ impl Group {
             return Err(Error::LeaderChanged);
         };
         match reply.log_id {
-            Some(index) => {
-                let applied = tokio::time::timeout_at(deadline, self.state.wait_readable(index.into())).await;
-                applied.unwrap_or(Err(Error::TimeoutWaitAppliedIndex))?;
-            }
+            Some(index) => self.state.wait_readable(index.into(), deadline).await?,
             None => self.linearize().await?,
         }
         Ok(reply.remaining_seconds)
@@ -140,7 +137,7 @@ impl Group {
         let index = match reader.filter(|reader| self.raft.is_majority_with(MemberId::new(reader.member_id))) {
             Some(reader) => {
                 let index = Box::pin(self.raft.read_index(Some(reader))).await.ok()?;
-                tokio::time::timeout(self.options.read_timeout, self.state.wait_readable(index)).await.ok()?.ok()?;
+                self.state.wait_readable(index, super::attempt::deadline(self.options.read_timeout)).await.ok()?;
                 index
             }
             // Other voters must be asked, and concurrent requests share those rounds.

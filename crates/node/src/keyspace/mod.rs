@@ -410,9 +410,9 @@ impl Group {
         let confirmed = Instant::now();
         stages::record(Stage::ReadIndex, confirmed - began);
         let index = index?;
-        let applied = tokio::time::timeout_at(deadline, self.state.wait_readable(index)).await;
+        let applied = self.state.wait_readable(index, deadline).await;
         stages::record(Stage::Apply, confirmed.elapsed());
-        applied.unwrap_or(Err(Error::TimeoutWaitAppliedIndex))
+        applied
     }
 
     /// As [`Self::linearize`], but on a sole voter the embedding program stays on its thread. Clients' reads still go

@@ -309,11 +309,12 @@ impl GroupState {
 
     /// Waits until the state covers a read index. That entry may never be committed, and the next leader's log may be
     /// shorter, so any entry of a later term suffices too.
-    pub(super) async fn wait_readable(&self, read: LogId) -> Result<(), Error> {
+    pub(super) async fn wait_readable(&self, read: LogId, deadline: Instant) -> Result<(), Error> {
         if self.applied_index.load(Ordering::Acquire) >= read.index {
             return Ok(());
         }
-        self.wait_for_position(|position| *position >= read).await
+        let applied = tokio::time::timeout_at(deadline, self.wait_for_position(|position| *position >= read));
+        applied.await.unwrap_or(Err(Error::TimeoutWaitAppliedIndex))
     }
 
     async fn wait_for_position(&self, is_reached: impl FnMut(&LogId) -> bool) -> Result<(), Error> {

@@ -75,10 +75,6 @@ impl LogStore {
             Some(_) | None => Ok(()),
         }
     }
-
-    pub(super) fn read(&self, from: u64, to: u64, bytes_max: u64) -> io::Result<Vec<Entry>> {
-        log_reads::read(&self.log, from..to, bytes_max)
-    }
 }
 
 fn half_open(range: &impl RangeBounds<u64>) -> Range<u64> {
@@ -100,8 +96,7 @@ impl RaftLogReader<Types> for LogStore {
         &mut self,
         range: RB,
     ) -> Result<Vec<Entry>, io::Error> {
-        let Range { start, end } = half_open(&range);
-        self.read(start, end, u64::MAX)
+        log_reads::read(&self.log, half_open(&range), u64::MAX)
     }
 
     /// openraft calls this only for the entries that it is about to apply.
@@ -120,7 +115,7 @@ impl RaftLogReader<Types> for LogStore {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
-        self.read(start, end, READ_BYTES_MAX)
+        log_reads::read(&self.log, start..end, READ_BYTES_MAX)
     }
 }
 

@@ -2,8 +2,7 @@
 
 use super::codec::{last_of, vote_from_bytes, vote_of};
 use super::durable_marks::DurableMarks;
-use super::log_reads::READ_BYTES_MAX;
-use super::log_store::LogStore;
+use super::log_reads::{self, READ_BYTES_MAX};
 use super::state_machine::{AppliedBatch, ApplyHooks, ApplyTimes, StateMachine};
 use super::types::LogId;
 use crate::common::error::FatalError;
@@ -62,7 +61,7 @@ pub(crate) fn apply_whole_log_in_memory(log: &GroupLog, store: &Arc<Store>) -> R
 fn apply_next_entries(log: &GroupLog, store: &Arc<Store>) -> Result<bool, FatalError> {
     let machine = StateMachine::new(store.clone(), Arc::new(NoHooks), DurableMarks::default());
     let next = last_of(store.applied()).map_or(0, |last| last.index + 1);
-    let entries = LogStore::new(log.clone(), DurableMarks::default()).read(next, u64::MAX, READ_BYTES_MAX)?;
+    let entries = log_reads::read(log, next..u64::MAX, READ_BYTES_MAX)?;
     for entry in &entries {
         machine.apply_entry(entry, Instant::now())?;
     }

@@ -3,7 +3,7 @@
 //! openraft would do that too, but reads 64 entries at a time whatever their size. A member whose memory is full of data
 //! could then never start again.
 
-use super::log_reads::READ_BYTES_MAX;
+use super::log_reads::{self, READ_BYTES_MAX};
 use super::log_store::LogStore;
 use super::types::Types;
 use futures::stream;
@@ -21,7 +21,7 @@ pub(super) async fn replay(log: &mut LogStore, state_machine: &mut impl RaftStat
         return Ok(());
     }
     while next < end {
-        let entries = log.read(next, end, READ_BYTES_MAX)?;
+        let entries = log_reads::read(&log.log, next..end, READ_BYTES_MAX)?;
         if entries.first().is_none_or(|entry| entry.log_id.index != next) {
             break;
         }
