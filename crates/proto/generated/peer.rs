@@ -70,6 +70,7 @@ pub struct Vote {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Request {
+    /// 0 asks for no response.
     #[prost(uint64, tag = "1")]
     pub id: u64,
     #[prost(uint32, tag = "2")]

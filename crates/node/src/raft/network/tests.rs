@@ -114,6 +114,36 @@ async fn retry_timeout_allows_for_timed_out_appends() {
 }
 
 #[tokio::test]
+async fn only_a_commit_that_follows_its_entry_goes_without_a_response() {
+    let dir = tempfile::tempdir().unwrap();
+    let url = format!("unix://{}", dir.path().join("peer").display());
+    let env = OsEnv::new();
+    tokio::spawn(serve(env.listen(url.clone()).await.unwrap(), Arc::new(SlowPeer)));
+    let peers = Peers::for_test(WAIT_TIMEOUT);
+    let mut factory =
+        NetworkFactory::new(peers, empty_source(), &options(WAIT_TIMEOUT), Arc::default(), Arc::default());
+    let mut network =
+        factory.new_client(MemberId::new(2), &MemberNode { peer_urls: vec![url], ..MemberNode::default() }).await;
+    let commit = |index| {
+        let id = Some(codec::log_id(1, index));
+        AppendEntriesRequest { prev_log_id: id, leader_commit: id, ..heartbeat(1) }
+    };
+    let entry = |index| {
+        let entries = vec![codec::entry_from_body(1, index, Bytes::from_static(&[0])).unwrap()];
+        AppendEntriesRequest { entries, ..commit(index - 1) }
+    };
+    for (requests, responses) in [
+        (vec![entry(5), commit(5), commit(5), entry(6), commit(6)], 2),
+        // openraft probes with these, and waits for the answer.
+        (vec![commit(6), commit(6)], 2),
+        (vec![entry(7), commit(6)], 2),
+    ] {
+        let results = network.stream_append(futures::stream::iter(requests), RPCOption::new(WAIT_TIMEOUT)).await;
+        assert_eq!(results.unwrap().map(|result| result.unwrap().unwrap()).count().await, responses);
+    }
+}
+
+#[tokio::test]
 async fn hash_request_is_canceled_when_its_connection_closes() {
     let dir = tempfile::tempdir().unwrap();
     let env = OsEnv::new();
