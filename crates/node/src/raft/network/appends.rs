@@ -1,7 +1,7 @@
 //! Sends appends to one follower without waiting for each response, and checks the responses.
 //!
-//! The follower responds in order, so only the oldest append has a timer. An append that only announces a commit gets no
-//! response, which would repeat that to the entries before it. If it is lost, the next append or heartbeat has the commit.
+//! The follower responds in order, so only the oldest append has a timer. An append that only announces the commit of all
+//! earlier ones gets no response, which would say nothing new. If it is lost, the next append or heartbeat has the commit.
 
 use super::{Network, RpcResult, network_error, rpc_error};
 use crate::peer::{PeerError, ResponseReceiver, extra_slots, transfer_time};
@@ -115,7 +115,9 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Appends<'_, S> {
             tracing::warn!(to, "follower is blocking log purge; sending it a snapshot");
             return Err(network_error("follower needs a snapshot".into()));
         }
-        if request.entries.is_empty() && self.last_entry.is_some() && request.prev_log_id == self.last_entry {
+        // While later entries are uncommitted, an announcement must take a slot, or there would be one for every entry.
+        let commits_all = self.last_entry.is_some() && request.leader_commit == self.last_entry;
+        if request.entries.is_empty() && commits_all && request.prev_log_id == self.last_entry {
             return self.network.announce_commit(request);
         }
         let sent = self.network.send_append(request)?;

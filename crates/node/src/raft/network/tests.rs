@@ -114,7 +114,7 @@ async fn retry_timeout_allows_for_timed_out_appends() {
 }
 
 #[tokio::test]
-async fn only_a_commit_that_follows_its_entry_goes_without_a_response() {
+async fn only_the_commit_of_all_sent_entries_goes_without_a_response() {
     let dir = tempfile::tempdir().unwrap();
     let url = format!("unix://{}", dir.path().join("peer").display());
     let env = OsEnv::new();
@@ -136,7 +136,7 @@ async fn only_a_commit_that_follows_its_entry_goes_without_a_response() {
         (vec![entry(5), commit(5), commit(5), entry(6), commit(6)], 2),
         // openraft probes with these, and waits for the answer.
         (vec![commit(6), commit(6)], 2),
-        (vec![entry(7), commit(6)], 2),
+        (vec![entry(7), AppendEntriesRequest { leader_commit: Some(codec::log_id(1, 6)), ..commit(7) }], 2),
     ] {
         let results = network.stream_append(futures::stream::iter(requests), RPCOption::new(WAIT_TIMEOUT)).await;
         assert_eq!(results.unwrap().map(|result| result.unwrap().unwrap()).count().await, responses);
