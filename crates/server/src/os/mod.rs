@@ -1,6 +1,5 @@
 //! Wrappers for Unix and systemd facilities. Those of Linux alone are in `quorate-os`.
 
-pub mod doorbell;
 pub mod fd_limit;
 pub mod filesystem;
 pub mod runtime;

@@ -56,7 +56,7 @@ pub fn run_with_allocator(mut config: ServerConfig, purge: Option<fn(Purge)>) ->
     if config.options.rejoins_after_removal {
         data_dir::forget_removal(&config.node)?;
     }
-    let runtime = crate::os::runtime::build(config.node.options.memory_bytes).map_err(StartError::Process)?;
+    let runtime = crate::os::runtime::for_connections(config.node.options.memory_bytes).map_err(StartError::Process)?;
     // Sockets inherited from systemd can be taken only once, so an in-process restart would lose them.
     let can_restart = std::env::var_os("LISTEN_FDS").is_none();
     runtime.block_on(async {

@@ -5,7 +5,6 @@
 //! output goes out in one write. Different connections still run in parallel, and a busy one
 //! [overflows](super::overflow) to other tasks.
 
-use crate::os::doorbell::Doorbell;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use futures::task::AtomicWaker;
@@ -64,7 +63,6 @@ impl Drop for InlineTasks {
 #[derive(Default)]
 struct TaskWaker {
     task: AtomicWaker,
-    doorbell: Option<Arc<Doorbell>>,
     state: AtomicU8,
 }
 
@@ -90,13 +88,8 @@ impl Wake for TaskWaker {
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        if self.state.fetch_or(WOKEN, AcqRel) & BUSY == 0
-            && let Some(task) = self.task.take()
-        {
-            match &self.doorbell {
-                Some(doorbell) => doorbell.wake(task),
-                None => task.wake(),
-            }
+        if self.state.fetch_or(WOKEN, AcqRel) & BUSY == 0 {
+            self.task.wake();
         }
     }
 }
@@ -113,7 +106,7 @@ pub struct InlineTasks {
 impl InlineTasks {
     /// Creates an empty set that receives its requests from `executor`.
     pub fn new(executor: InlineExecutor) -> Self {
-        let wakes = Arc::new(TaskWaker { doorbell: Doorbell::current(), ..TaskWaker::default() });
+        let wakes = Arc::<TaskWaker>::default();
         Self { executor, running: FuturesUnordered::new(), waker: Waker::from(Arc::clone(&wakes)), wakes }
     }
 

@@ -40,7 +40,7 @@ impl ListRuntime {
             if Handle::current().runtime_flavor() != RuntimeFlavor::MultiThread {
                 return None;
             }
-            let runtime = runtime::builder(self.memory_bytes).thread_name("quorate-list").enable_time().build();
+            let runtime = runtime::for_lists(self.memory_bytes);
             runtime.inspect_err(|error| tracing::warn!(%error, "cannot start the threads for lists")).ok()
         };
         self.runtime.get_or_init(start).as_ref().map(Runtime::handle)
