@@ -277,7 +277,7 @@ pub const FLAGS: &[Flag] = &[
         "",
         Text,
         Member,
-        "Path to a YAML configuration file, which replaces other flags and variables except the encryption keys",
+        "Path to a YAML configuration file, which replaces most other flags and variables",
     ),
     used(
         "advertise-client-urls",

@@ -131,7 +131,8 @@ mod tests {
     fn a_thousand_replicas_stay_within_the_bound_in_the_manual() {
         let series: usize = ROWS.iter().map(|row| replicas_max(row).min(1000)).sum();
         let of_catalog = 1000;
-        assert!(series + of_catalog <= 25_000, "{series}");
+        let of_backups = 3 * 1000;
+        assert!(series + of_catalog + of_backups <= 27_000, "{series}");
     }
 
     #[test]
