@@ -126,6 +126,10 @@ impl Handler for Dispatcher {
         }
     }
 
+    fn spare_runtime(&self) -> Option<&tokio::runtime::Handle> {
+        self.gate.running.get()?.shared.lists.handle()
+    }
+
     fn is_long_running(&self, path: &str) -> bool {
         gateway::is_long_running(path) || path == debug::PROFILE_PATH
     }

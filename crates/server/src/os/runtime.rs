@@ -1,5 +1,6 @@
 //! The server's async runtimes, whose threads fit the process's limit and the member's memory.
 
+use quorate_node::env::allow_handoff;
 use std::io;
 use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
@@ -15,13 +16,12 @@ const THREAD_KEEP_ALIVE: Duration = Duration::from_secs(1);
 /// The runtime of the clients' connections, which leaves one core to the node. On two cores, a second worker would be
 /// woken for nearly every response, and find nothing to do.
 pub fn for_connections(memory_bytes: Option<u64>) -> io::Result<Runtime> {
-    let mut builder = builder(cores() - 1, memory_bytes);
-    builder.thread_name("quorate").on_thread_start(quorate_node::env::allow_handoff).enable_all().build()
+    builder(cores() - 1, memory_bytes).thread_name("quorate").on_thread_start(allow_handoff).build()
 }
 
-/// The runtime of large reads.
+/// The runtime of large reads, and of the requests that a single worker for connections cannot keep up with.
 pub fn for_lists(memory_bytes: Option<u64>) -> io::Result<Runtime> {
-    builder(cores(), memory_bytes).thread_name("quorate-list").enable_time().build()
+    builder(cores(), memory_bytes).thread_name("quorate-list").build()
 }
 
 fn cores() -> usize {
@@ -36,6 +36,6 @@ fn builder(workers: usize, memory_bytes: Option<u64>) -> Builder {
     let workers_max = (allowed / 8).min(afforded / 4).max(2);
     builder.worker_threads(workers.clamp(1, workers_max));
     builder.max_blocking_threads((allowed / 2).min(afforded).clamp(1, BLOCKING_THREADS_MAX));
-    builder.thread_keep_alive(THREAD_KEEP_ALIVE);
+    builder.thread_keep_alive(THREAD_KEEP_ALIVE).enable_all();
     builder
 }

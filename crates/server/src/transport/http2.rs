@@ -186,7 +186,7 @@ impl<H: Handler> Streams<H> {
         let content_length = head.headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
         let (body, pump) = RequestBody::http2(stream, content_length, &self.account, context);
         // A body that is still arriving needs the connection's executor.
-        let placement = if pump.is_none() && overflow.is_excess() {
+        let placement = if pump.is_none() && overflow.is_excess(&*self.handler) {
             let handler = Arc::clone(&self.handler);
             let request = Request::from_parts(head, body);
             Placement::Spawned(overflow.spawn(async move { handler.handle(request).await }))

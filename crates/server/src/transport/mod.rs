@@ -62,6 +62,11 @@ pub trait Handler: Send + Sync + 'static {
     /// Whether a request for `path` may run until its client disconnects. A half-close cancels only such HTTP/1
     /// requests.
     fn is_long_running(&self, path: &str) -> bool;
+
+    /// Takes the [excess](overflow) of a busy connection whose own runtime has only one worker.
+    fn spare_runtime(&self) -> Option<&tokio::runtime::Handle> {
+        None
+    }
 }
 
 /// The settings and accounting of one connection.

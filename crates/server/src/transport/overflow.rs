@@ -4,6 +4,7 @@
 //! the client sends faster than one core responds. The rest then run in groups, whose responses return together and so
 //! still share a socket write.
 
+use super::Handler;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -30,7 +31,8 @@ impl Drop for Queued {
 
 /// Assigns the requests of one connection to tasks.
 pub(super) struct Overflow {
-    threads: usize,
+    /// Where the groups run.
+    runtime: Handle,
     /// The number of requests in the current batch.
     requests: usize,
     group: Vec<BoxFuture<'static, ()>>,
@@ -38,15 +40,25 @@ pub(super) struct Overflow {
 
 impl Overflow {
     pub fn new() -> Self {
-        Self { threads: Handle::current().metrics().num_workers(), requests: 0, group: Vec::new() }
+        Self { runtime: Handle::current(), requests: 0, group: Vec::new() }
     }
 
     /// Counts a request, and returns whether it should go to [`spawn`](Self::spawn).
-    pub fn is_excess(&mut self) -> bool {
+    pub fn is_excess(&mut self, handler: &impl Handler) -> bool {
         self.requests += 1;
-        self.threads > 1
-            && self.requests > GROUP_REQUESTS
-            && QUEUED_GROUPS.load(Relaxed) < self.threads * QUEUED_GROUPS_PER_THREAD_MAX
+        if self.requests <= GROUP_REQUESTS {
+            return false;
+        }
+        if self.threads() == 1
+            && let Some(spare) = handler.spare_runtime()
+        {
+            self.runtime = spare.clone();
+        }
+        self.threads() > 1 && QUEUED_GROUPS.load(Relaxed) < self.threads() * QUEUED_GROUPS_PER_THREAD_MAX
+    }
+
+    fn threads(&self) -> usize {
+        self.runtime.metrics().num_workers()
     }
 
     /// Runs `request` on another task, by the end of the batch. Dropping the receiver cancels it.
@@ -76,7 +88,7 @@ impl Overflow {
         let group = FuturesUnordered::from_iter(std::mem::take(&mut self.group));
         QUEUED_GROUPS.fetch_add(1, Relaxed);
         let queued = Queued;
-        tokio::spawn(async move {
+        self.runtime.spawn(async move {
             drop(queued);
             group.collect::<()>().await;
         });

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use h2::client::SendRequest;
 use http_body_util::BodyExt;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
+use tokio::runtime::{Builder, Handle};
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::task::JoinHandle;
 
@@ -136,7 +137,7 @@ async fn a_request_that_races_with_shutdown_is_served() {
 }
 
 /// Responds with 1 KiB, or never to `/stall`. Reports the task of each request, and `None` when a stalled one ends.
-struct Tasks(Sender<Option<tokio::task::Id>>);
+struct Tasks(Sender<Option<tokio::task::Id>>, Option<Handle>);
 
 impl Handler for Tasks {
     async fn handle(&self, request: Request<RequestBody>) -> Response<Body> {
@@ -151,6 +152,10 @@ impl Handler for Tasks {
     fn is_long_running(&self, _: &str) -> bool {
         true
     }
+
+    fn spare_runtime(&self) -> Option<&Handle> {
+        self.1.as_ref()
+    }
 }
 
 struct Canceled<'a>(&'a Sender<Option<tokio::task::Id>>);
@@ -163,6 +168,17 @@ impl Drop for Canceled<'_> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_long_batch_runs_on_several_tasks_and_stays_cancelable() {
+    assert_long_batch_spreads(None).await;
+}
+
+#[test]
+fn a_single_worker_gives_a_long_batch_to_the_spare_runtime() {
+    let [own, spare] =
+        [1, 2].map(|count| Builder::new_multi_thread().worker_threads(count).enable_all().build().unwrap());
+    own.block_on(assert_long_batch_spreads(Some(spare.handle().clone())));
+}
+
+async fn assert_long_batch_spreads(spare: Option<Handle>) {
     const REQUESTS: usize = 3 * overflow::GROUP_REQUESTS;
     for path in ["/", "/stall"] {
         let ((client, server), (sender, mut reports)) = (tokio::io::duplex(1 << 20), channel(2 * REQUESTS));
@@ -176,7 +192,7 @@ async fn a_long_batch_runs_on_several_tasks_and_stays_cancelable() {
             assert!(futures::FutureExt::now_or_never(tokio::task::unconstrained(&mut connection)).is_none());
         }
         tokio::spawn(connection);
-        serve(server, Tasks(sender), Duration::MAX);
+        serve(server, Tasks(sender, spare.clone()), Duration::MAX);
 
         let mut tasks = std::collections::HashSet::new();
         for _ in 0..REQUESTS {

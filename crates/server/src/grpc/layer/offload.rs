@@ -35,7 +35,7 @@ impl ListRuntime {
     }
 
     /// `None` if lists have to stay on the current runtime. A single-threaded one may be a simulation.
-    fn handle(&self) -> Option<&Handle> {
+    pub fn handle(&self) -> Option<&Handle> {
         let start = || {
             if Handle::current().runtime_flavor() != RuntimeFlavor::MultiThread {
                 return None;
