@@ -46,6 +46,21 @@ fn keys_and_values_may_hold_any_bytes() {
 }
 
 #[test]
+fn a_list_that_is_printed_in_parts_is_whole() {
+    let server = Etcd::start(&quorate_server());
+    let mut expected = String::new();
+    for key in ["a", "b", "c", "d", "e"] {
+        let value = key.repeat(40_000);
+        succeed(&server, format!("put {key}").as_bytes(), value.as_bytes());
+        expected += &[key, "\n", &value, "\n"].concat();
+    }
+    assert!(succeed(&server, b"get a z", b"") == expected.as_bytes());
+    let fields = String::from_utf8(succeed(&server, b"get a z -w fields", b"")).unwrap();
+    let quoted = fields.lines().filter_map(|line| line.split_once(" : \"")?.1.strip_suffix('"'));
+    assert!(quoted.eq(expected.lines()) && fields.ends_with("\"Count\" : 5\n"));
+}
+
+#[test]
 fn oversized_input_is_rejected_and_changes_nothing() {
     let server = Etcd::start(&quorate_server());
     let zeros = vec![0; 1 << 20];
