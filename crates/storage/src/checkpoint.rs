@@ -191,7 +191,7 @@ impl Store {
         let required = state.checkpoint.max(partial_rows.required());
         // Otherwise a deleted key would get a row now, and lose it right after the compaction.
         if state.compaction.done < persistence.compaction_target {
-            generation.index.prune(keys.iter().map(AsRef::as_ref), persistence.compaction_target);
+            generation.index.prune_taken(&keys, persistence.compaction_target);
         }
         generation.index.visit_row_updates(&keys, state.revision, |key, update| {
             if batch.bytes() >= bytes_max {

@@ -331,6 +331,14 @@ impl KeyIndex {
         }
     }
 
+    /// As [`KeyIndex::prune`], for keys from [`KeyIndex::take_dirty`] that have yet to be written.
+    pub fn prune_taken(&self, keys: &[Box<[u8]>], compacted: Revision) {
+        for key in keys {
+            yield_if_due();
+            self.tree.write().prune_taken(key, compacted);
+        }
+    }
+
     /// Visits `keys` in order, each with the update that its checkpoint row needs as of `revision`, or `None` if the row
     /// is clean. `visit` runs under the read lock, so it must not block or use the index.
     pub fn visit_row_updates(

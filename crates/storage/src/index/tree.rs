@@ -157,6 +157,11 @@ impl IndexTree {
         self.update(key, |history, dirty| prune(key, history, dirty, compacted));
     }
 
+    /// As [`Self::prune`], for a key that the checkpoint has taken and has yet to write. It is not queued again.
+    pub(super) fn prune_taken(&mut self, key: &[u8], compacted: Revision) {
+        self.update(key, |history, _| prune_history(history, compacted));
+    }
+
     /// Records that the checkpoint reflects `key` as of `revision`.
     pub(super) fn mark_checkpointed(&mut self, key: &[u8], row: RowContent, revision: Revision) {
         let has_row = row != RowContent::Absent;
@@ -199,11 +204,17 @@ fn add(history: &mut History, version: Version) -> bool {
 
 /// Compacts `history`, and queues the key if that outdates a clean row or leaves a row to delete.
 fn prune(key: &[u8], history: &mut History, dirty: &mut DirtyKeys, compacted: Revision) {
-    if !history.prune(compacted) {
-        return;
-    }
-    if history.row == RowState::Clean || history.versions().is_empty() && history.row.exists() {
-        history.row = RowState::Unpruned;
+    if prune_history(history, compacted) {
         dirty.push_unpruned(key);
     }
+}
+
+/// Returns whether the checkpoint must write the row because of this.
+fn prune_history(history: &mut History, compacted: Revision) -> bool {
+    let is_outdated = history.prune(compacted)
+        && (history.row == RowState::Clean || history.versions().is_empty() && history.row.exists());
+    if is_outdated {
+        history.row = RowState::Unpruned;
+    }
+    is_outdated
 }

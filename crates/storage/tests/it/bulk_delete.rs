@@ -72,6 +72,25 @@ fn compaction_deletes_records_in_revision_order() {
     assert_eq!(store.metrics().records_compacted, deleted.len() as u64);
 }
 
+#[test]
+fn a_deleted_key_passes_through_the_checkpoint_once() {
+    let engine = MemoryEngine::default();
+    let store = open(&engine);
+    let mut model = Model::default();
+    let keys = keys("a", 1000);
+    put_all(&mut model, &store, &keys, 0);
+    store.flush().unwrap();
+    while store.checkpoint_step(10_000).unwrap() == Progress::Working {}
+    model.run(&store, model.write(&[], &keys));
+    put_all(&mut model, &store, &["later".into()], 0);
+    model.run(&store, model.compact(model.revision()));
+    while !store.compaction_done(store.compacted()) {
+        store.compaction_step(25).unwrap();
+    }
+    assert_eq!(store.metrics().checkpoint_keys, 0);
+    assert_eq!(row_keys(&engine, INDEX_TABLE).len(), 1);
+}
+
 /// With one record per step, this history takes two sweeps.
 #[test]
 fn compaction_resumes_after_a_restart_in_any_phase() {
