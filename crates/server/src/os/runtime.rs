@@ -28,14 +28,15 @@ fn cores() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// The workers take at most an eighth of the limit, and blocking work half. The rest is for the dedicated threads.
+/// In each of the two runtimes, the workers take at most an eighth of the limit, and blocking work a quarter. The rest is
+/// for the dedicated threads.
 fn builder(workers: usize, memory_bytes: Option<u64>) -> Builder {
     let allowed = quorate_os::allowed_threads().and_then(|count| usize::try_from(count).ok()).unwrap_or(usize::MAX);
     let afforded = memory_bytes.and_then(|bytes| usize::try_from(bytes / MEMORY_PER_THREAD).ok()).unwrap_or(usize::MAX);
     let mut builder = Builder::new_multi_thread();
     let workers_max = (allowed / 8).min(afforded / 4).max(2);
     builder.worker_threads(workers.clamp(1, workers_max));
-    builder.max_blocking_threads((allowed / 2).min(afforded).clamp(1, BLOCKING_THREADS_MAX));
+    builder.max_blocking_threads((allowed / 4).min(afforded).clamp(1, BLOCKING_THREADS_MAX));
     builder.thread_keep_alive(THREAD_KEEP_ALIVE).enable_all();
     builder
 }
