@@ -9,6 +9,7 @@
 
 use crate::compression::RawRecord;
 use crate::engine::Batch;
+use crate::index::RevHeap;
 use crate::maintenance::{Persistence, WRITE_BACK_BYTES};
 use crate::rows::CompactionState;
 use crate::store::Generation;
@@ -31,11 +32,8 @@ const DELETED_PAGES_MAX: usize = 2000;
 const PAGE_BYTES: usize = 4096;
 /// Bytes of keys and values after which a step stops reading.
 const READ_BYTES_MAX: usize = 16 << 20;
-/// Steps that a sweep may search for, so that space is freed soon even in a very long history.
-const SEARCH_STEPS_MAX: usize = 128;
-/// Records that a sweep may collect, at 16 bytes each. Between these, it takes as much memory as the write buffer.
-const GARBAGE_MIN: usize = 1 << 16;
-const GARBAGE_MAX: usize = 1 << 21;
+/// A sweep reads this many times the size of the write buffer, so that space is freed soon even in a very long history.
+const WRITE_BUFFERS_PER_SWEEP: usize = 32;
 
 /// Compacts a range of the records: first searches it for garbage, and then deletes that.
 pub(crate) struct Sweep {
@@ -44,9 +42,12 @@ pub(crate) struct Sweep {
     start: Revision,
     /// The next record to read.
     next: Rev,
-    /// The records to delete. Sorted once the search is complete.
-    garbage: Vec<Rev>,
-    garbage_max: usize,
+    /// The records to delete, after those in `due`.
+    garbage: RevHeap,
+    /// The records of the current step. They stay here until it has succeeded.
+    due: Vec<Rev>,
+    /// The size of the write buffer. `garbage` may take as much memory.
+    bytes_max: usize,
     /// The number of tombstones read.
     tombstones: usize,
     phase: Phase,
@@ -55,7 +56,7 @@ pub(crate) struct Sweep {
 #[derive(Clone, Copy)]
 enum Phase {
     Searching {
-        steps: usize,
+        read_bytes: usize,
     },
     /// `is_last` is set if the range ends at the target.
     Deleting {
@@ -72,10 +73,11 @@ impl Sweep {
             target,
             start: next.main,
             next,
-            garbage: Vec::new(),
-            garbage_max: (bytes_max / size_of::<Rev>()).clamp(GARBAGE_MIN, GARBAGE_MAX),
+            garbage: RevHeap::default(),
+            due: Vec::new(),
+            bytes_max,
             tombstones: 0,
-            phase: Phase::Searching { steps: 0 },
+            phase: Phase::Searching { read_bytes: 0 },
         }
     }
 
@@ -83,24 +85,20 @@ impl Sweep {
     /// target. Removes those from the index, so that it never refers to a deleted record.
     /// That queues a copy of their keys for the checkpoint, so it also stops after about `key_bytes_max` of those.
     fn search(&mut self, generation: &Generation, records_max: usize, key_bytes_max: usize) -> Result<()> {
-        let Phase::Searching { steps } = self.phase else { return Ok(()) };
+        let Phase::Searching { read_bytes } = self.phase else { return Ok(()) };
         let mut records = 0;
         let mut bytes = 0;
         let mut key_bytes = 0;
         let mut is_last = false;
-        while records < records_max
-            && bytes < READ_BYTES_MAX
-            && key_bytes < key_bytes_max
-            && self.garbage.len() < self.garbage_max
-            && !is_last
-        {
+        let mut is_full = false;
+        while records < records_max && bytes < READ_BYTES_MAX && key_bytes < key_bytes_max && !is_full && !is_last {
             let chunk = generation.read_engine_chunk(self.next, self.target, RawRecord::decode)?;
             is_last = chunk.is_empty();
             let chunk = &chunk[..chunk.len().min(records_max - records)];
             generation.digest_records(chunk);
             let mut keys = Vec::new();
             for record in chunk.iter().map(|entry| &entry.record) {
-                self.garbage.extend(record.replaces);
+                record.replaces.into_iter().for_each(|put| self.garbage.push(put));
                 let is_tombstone = record.change == Change::Delete;
                 if is_tombstone && record.rev.main < self.target {
                     self.garbage.push(record.rev);
@@ -117,37 +115,45 @@ impl Sweep {
             keys.dedup();
             key_bytes += keys.iter().map(|key| key.len()).sum::<usize>();
             generation.index.prune(keys, self.target);
+            is_full = self.garbage.bytes().max((read_bytes + bytes) / WRITE_BUFFERS_PER_SWEEP) >= self.bytes_max;
         }
-        self.phase = if is_last || steps + 1 >= SEARCH_STEPS_MAX || self.garbage.len() >= self.garbage_max {
-            self.garbage.sort_unstable();
-            // A record that was subtracted from the ledger twice could free a dictionary that others need.
-            self.garbage.dedup();
+        self.phase = if is_last || is_full {
             Phase::Deleting { deleted: 0, is_last }
         } else {
-            Phase::Searching { steps: steps + 1 }
+            Phase::Searching { read_bytes: read_bytes + bytes }
         };
         Ok(())
     }
 
-    /// The garbage for one step, after the first `deleted`. A record that follows the previous one closely costs only
-    /// its share of a page, which follows from the average `record_bytes`.
-    fn next_garbage(&self, deleted: usize, records_max: usize, record_bytes: usize) -> impl Iterator<Item = Rev> {
+    /// The garbage for one step. A record that follows the previous one closely costs only its share of a page, which
+    /// follows from the average `record_bytes`.
+    ///
+    /// No record comes twice. Subtracting one from the ledger twice could free a dictionary that others need.
+    fn next_garbage(&mut self, records_max: usize, record_bytes: usize) -> &[Rev] {
         let mut previous = Rev::default();
         let mut cost_bytes = 0;
-        self.garbage[deleted..].iter().copied().take(records_max).take_while(move |rev| {
+        let mut fits = |rev: &Rev| {
             let is_close = rev.main.get() - previous.main.get() <= 2
                 && rev.sub <= if rev.main == previous.main { previous.sub.saturating_add(2) } else { 0 };
             previous = *rev;
             cost_bytes += if is_close { record_bytes.min(PAGE_BYTES) } else { PAGE_BYTES };
             cost_bytes <= DELETED_PAGES_MAX * PAGE_BYTES
-        })
+        };
+        if self.due.is_empty() {
+            self.due.extend(std::iter::from_fn(|| self.garbage.pop_if(&mut fits)).take(records_max));
+        }
+        &self.due
+    }
+
+    fn left(&self) -> usize {
+        self.due.len() + self.garbage.len()
     }
 
     /// The revision to report as progress. The search and the deletion each count for half of the range.
     fn progress(&self) -> Revision {
         let share = match self.phase {
             Phase::Searching { .. } => 0.5,
-            Phase::Deleting { deleted, .. } => 0.5 + 0.5 * deleted as f64 / self.garbage.len().max(1) as f64,
+            Phase::Deleting { deleted, .. } => 0.5 + 0.5 * deleted as f64 / (deleted + self.left()).max(1) as f64,
         };
         Revision::new(self.start.get() + ((self.next.main.get() - self.start.get()) as f64 * share) as i64)
     }
@@ -227,14 +233,14 @@ impl Store {
         // Even a batch that deletes nothing must get through on a full disk, so that later ones can free space.
         let mut batch = Batch::reclaiming();
         // The index no longer has the garbage.
-        let records = generation.index.stats().versions + (sweep.garbage.len() - deleted) as u64;
+        let records = generation.index.stats().versions + sweep.left() as u64;
         let record_bytes = self.last_engine_usage().used_bytes / records.max(1);
-        let garbage = sweep.next_garbage(deleted, records_max.saturating_mul(2), record_bytes as usize);
-        let keys: Vec<_> = garbage.map(|rev| generation.keys.record(rev)).collect();
+        let garbage = sweep.next_garbage(records_max.saturating_mul(2), record_bytes as usize);
+        let keys: Vec<_> = garbage.iter().map(|rev| generation.keys.record(*rev)).collect();
         generation.remove_from_ledger(&keys, &mut state.compression)?;
         keys.into_iter().for_each(|key| batch.delete(key));
         let removed = batch.len();
-        let ends_sweep = deleted + removed == sweep.garbage.len();
+        let ends_sweep = sweep.garbage.is_empty();
         let finished = ends_sweep && is_last;
         if state.compaction.target != target {
             state.compaction.target = target;
@@ -253,6 +259,7 @@ impl Store {
                 persistence.defer_checkpoint(generation);
             }
         } else if let Some(sweep) = &mut persistence.sweep {
+            sweep.due.clear();
             sweep.phase = Phase::Deleting { deleted: deleted + removed, is_last };
         }
         self.publish_compaction(persistence);

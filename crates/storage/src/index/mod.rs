@@ -9,6 +9,7 @@ mod encoding;
 mod history;
 mod pages;
 mod queue;
+mod rev_heap;
 #[cfg(test)]
 mod tests;
 mod tree;
@@ -17,6 +18,7 @@ mod writes;
 pub(crate) use history::{History, Kind, Version};
 pub(crate) use pages::Entry;
 pub(crate) use queue::KeyQueue;
+pub(crate) use rev_heap::RevHeap;
 pub(crate) use tree::IndexTree;
 
 use crate::low_priority::yield_if_due;

@@ -14,7 +14,11 @@ const RECORD_TABLE: u8 = 2;
 const INDEX_TABLE: u8 = 3;
 
 fn open(engine: &MemoryEngine) -> Store {
-    let config = StoreConfig { tail_bytes_max: 1 << 20, lag_records_max: 20_000, ..StoreConfig::default() };
+    open_with_buffer(engine, 1 << 20)
+}
+
+fn open_with_buffer(engine: &MemoryEngine, tail_bytes_max: usize) -> Store {
+    let config = StoreConfig { tail_bytes_max, lag_records_max: 20_000, ..StoreConfig::default() };
     Store::open(Arc::new(engine.clone()), GroupId::DEFAULT, config).unwrap()
 }
 
@@ -57,13 +61,14 @@ fn scattered_history(engine: &MemoryEngine, count: usize) -> (Store, Model) {
 #[test]
 fn compaction_deletes_records_in_revision_order() {
     let engine = MemoryEngine::default();
-    let (store, model) = scattered_history(&engine, 200);
+    // Its search takes nearly 200 steps.
+    let (store, model) = scattered_history(&engine, 1000);
     let mut before = row_keys(&engine, RECORD_TABLE);
     let mut deleted = Vec::new();
     while !store.compaction_done(store.compacted()) {
-        store.compaction_step(5).unwrap();
+        store.compaction_step(1).unwrap();
         let after = row_keys(&engine, RECORD_TABLE);
-        assert!(before.len() - after.len() <= 10, "a step stays within its budget");
+        assert!(before.len() - after.len() <= 2, "a step stays within its budget");
         deleted.extend(before.into_iter().filter(|key| after.binary_search(key).is_err()));
         before = after;
     }
@@ -91,12 +96,13 @@ fn a_deleted_key_passes_through_the_checkpoint_once() {
     assert_eq!(row_keys(&engine, INDEX_TABLE).len(), 1);
 }
 
-/// With one record per step, this history takes two sweeps.
 #[test]
 fn compaction_resumes_after_a_restart_in_any_phase() {
     for steps in [1, 200, 700, 800, 1000] {
         let engine = MemoryEngine::default();
-        let (store, model) = scattered_history(&engine, 800);
+        let (_, model) = scattered_history(&engine, 800);
+        // The history takes several sweeps with so small a buffer.
+        let store = open_with_buffer(&engine, 16 << 10);
         let mut reached = 0;
         for _ in 0..steps {
             assert_eq!(store.compaction_step(1).unwrap(), Progress::Working);
