@@ -40,6 +40,16 @@ async fn a_member_tells_of_its_start_and_rejects_an_empty_period() {
     cli.fails("events --since 2002-01-01T00:00:00Z --until 2001-01-01T00:00:00Z", "--until is earlier than --since");
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_keyspace_that_comes_and_goes_right_after_the_start_is_told() {
+    // The member samples its state only a few times in an election timeout.
+    let Some((_cluster, cli)) = start(ClusterSpec::new(1).flag("--election-timeout=20000")).await else { return };
+    cli.run("keyspace create shop");
+    cli.run("keyspace delete shop --yes");
+    let texts = ["keyspace shop: the keyspace is created", "keyspace shop: the keyspace is deleted"];
+    wait_for_story(&cli, "events", &texts).await;
+}
+
 mod slow {
     use super::*;
     use quorate_testkit::Server;

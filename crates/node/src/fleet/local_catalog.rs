@@ -2,6 +2,7 @@
 
 use super::error::KeyspaceError;
 use super::listed::active_replicas;
+use super::recorder::CatalogWatch;
 use crate::cluster::catalog::{Catalog, CatalogEdit};
 use crate::cluster::membership;
 use crate::common::error::Error;
@@ -21,13 +22,14 @@ pub(crate) struct LocalCatalog {
     cluster: Arc<Group>,
     /// The latest version that was decoded.
     latest: Mutex<Arc<Catalog>>,
+    watch: Mutex<CatalogWatch>,
     /// Held from reading the catalog until the change to it is applied or abandoned.
     editing: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl LocalCatalog {
     pub(super) fn new(cluster: Arc<Group>) -> Self {
-        Self { cluster, latest: Mutex::default(), editing: Arc::default() }
+        Self { cluster, latest: Mutex::default(), watch: Mutex::default(), editing: Arc::default() }
     }
 
     /// The catalog as this member has applied it.
@@ -38,6 +40,14 @@ impl LocalCatalog {
             *catalog = Arc::new(catalog.next(rows)?);
         }
         Ok(catalog.clone())
+    }
+
+    /// As [`Self::current`], and records what has changed since the last call as events.
+    pub(super) fn observe(&self, has_caught_up: bool) -> Result<Arc<Catalog>, Error> {
+        let mut watch = self.watch.lock();
+        let catalog = self.current()?;
+        watch.observe(&self.cluster, catalog.clone(), has_caught_up);
+        Ok(catalog)
     }
 
     /// Keeps a crash from setting the catalog back.
@@ -74,7 +84,8 @@ impl LocalCatalog {
         if !role.is_leader || cluster.role() != role {
             return Err(Error::NotLeader.into());
         }
-        let catalog = self.current()?;
+        // The recorder's samples alone would miss an edit before the first of them, and one that the next edit undoes.
+        let catalog = self.observe(true)?;
         let mut edit = CatalogEdit::new(&catalog);
         change(&mut edit)?;
         if let Some(change) = edit.finish() {

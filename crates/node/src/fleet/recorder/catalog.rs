@@ -4,25 +4,23 @@ use crate::cluster::catalog::Catalog;
 use crate::common::ids::KeyspaceId;
 use crate::journal::{Event, EventKind, Mention};
 use crate::keyspace::Group;
-use crate::replica::Replica;
 use quorate_proto::fleet_v1::KeyspaceRecord;
 use std::sync::Arc;
 
 #[derive(Default)]
-pub(super) struct CatalogWatch {
+pub(in crate::fleet) struct CatalogWatch {
     previous: Option<Arc<Catalog>>,
     /// Until then, the member applies changes from before its start.
     had_caught_up: bool,
 }
 
 impl CatalogWatch {
-    pub fn observe(&mut self, default: &Replica, current: Arc<Catalog>) {
-        let had_caught_up = std::mem::replace(&mut self.had_caught_up, default.can_serve());
+    pub fn observe(&mut self, cluster: &Group, current: Arc<Catalog>, has_caught_up: bool) {
+        let had_caught_up = std::mem::replace(&mut self.had_caught_up, has_caught_up);
         let previous = self.previous.replace(current.clone());
         if previous.as_ref().is_some_and(|previous| Arc::ptr_eq(previous, &current)) {
             return;
         }
-        let cluster = &default.group;
         let journal = &cluster.peers().journal;
         let records = previous.iter().flat_map(|previous| previous.keyspaces()).chain(current.keyspaces());
         journal.set_keyspace_names(records.map(|record| (KeyspaceId::new(record.id), record.name.clone())).collect());

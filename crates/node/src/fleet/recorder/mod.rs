@@ -15,7 +15,7 @@ use crate::common::ids::KeyspaceId;
 use crate::journal::{Event, EventKind, Mention, Source, length};
 use crate::keyspace::Group;
 use absence::SAMPLES_PER_ELECTION;
-use catalog::CatalogWatch;
+pub(super) use catalog::CatalogWatch;
 use peer::PeerWatch;
 use quorate_core::MemberId;
 use replica::ReplicaWatch;
@@ -31,7 +31,6 @@ pub(crate) struct Recorder {
     replicas: Weak<Replicas>,
     catalog: Weak<LocalCatalog>,
     interval: Duration,
-    catalog_watch: CatalogWatch,
     peer_watches: BTreeMap<MemberId, PeerWatch>,
     replica_watches: BTreeMap<KeyspaceId, ReplicaWatch>,
     /// The keyspaces that are sampled next even if they are quiescent.
@@ -44,7 +43,6 @@ impl Recorder {
             replicas: Arc::downgrade(replicas),
             catalog: Arc::downgrade(catalog),
             interval: election / SAMPLES_PER_ELECTION,
-            catalog_watch: CatalogWatch::default(),
             peer_watches: BTreeMap::new(),
             replica_watches: BTreeMap::new(),
             unsettled: BTreeSet::new(),
@@ -75,9 +73,7 @@ impl Recorder {
                 let members = membership::members(cluster).unwrap_or_default();
                 cluster.peers().journal.set_member_names(members.into_iter().map(|it| (it.id, it.name)).collect());
             }
-            if let Ok(current) = catalog.current() {
-                self.catalog_watch.observe(&replicas.default, current);
-            }
+            let _ = catalog.observe(replicas.default.can_serve());
             self.observe_peers(cluster);
             self.observe_replicas(&replicas, sample == 0);
         }
