@@ -39,12 +39,9 @@ fn run(etcdctl: &Etcdctl, args: &[&str]) -> String {
 async fn cut_off(cluster: &Cluster, etcdctl: &Etcdctl, member: usize, credentials: &[&str]) {
     cluster.links().split(&[member], &[(member + 1) % 3, (member + 2) % 3]).expect("a partition");
     let alone = etcdctl.with_endpoints(&[cluster.endpoint(member)]);
-    // Version 3.4 repeats a login on the same endpoint, and so gets another text.
-    let is_pinned_login = !credentials.is_empty() && etcdctl.version.starts_with("3.4");
-    let refusal = if is_pinned_login { "cut off from its leader" } else { "there is no connection available" };
     eventually("the member to send the client away", async || {
         let read = alone.run(&[credentials, &["--command-timeout=1s", "--dial-timeout=1s", "get", "k"][..]].concat());
-        read.is_err_and(|error| format!("{error:#}").contains(refusal))
+        read.is_err_and(|error| format!("{error:#}").contains("there is no connection available"))
     })
     .await;
 }

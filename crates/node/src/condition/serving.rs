@@ -45,18 +45,10 @@ pub enum Need {
 pub enum Client {
     /// etcd's Go client, which can be [sent away](Refusal::SendAway).
     Go,
-    /// The Go client of etcd 3.4, which is like [`Self::Go`] but dials one endpoint at a time for a login.
-    Go34,
     /// Any other program on the network.
     Other,
     /// The embedding program, which has no other member to try.
     Embedded,
-}
-
-impl Client {
-    fn is_go(self) -> bool {
-        matches!(self, Self::Go | Self::Go34)
-    }
 }
 
 /// What the rule knows about a call.
@@ -103,9 +95,6 @@ pub enum Route {
 pub enum Refusal {
     /// With the one error after which etcd's Go client repeats even a write, on its next endpoint.
     SendAway,
-    /// With a text of our own. etcd 3.4's client would repeat a login here a hundred times after [`Self::SendAway`], and
-    /// end its watches after one of etcd's texts.
-    CutOff,
     /// With etcd's `no leader`.
     NoLeader,
     /// With a timeout. After `no leader`, some clients give up their leases.
@@ -121,8 +110,8 @@ pub(crate) fn who_serves(replica: ReplicaState, contact: Contact, demand: Demand
     let is_overdue = matches!(demand.need, Need::Renewal { is_overdue: true, .. });
     // Many clients do not resume a stream, and would rather have late events than none.
     let keeps_stream = demand.is_accepted && demand.need == Need::Stream && demand.client == Client::Other;
-    let can_be_sent_away = is_cut_off && demand.client.is_go();
-    let send_away = send_away(demand);
+    let can_be_sent_away = is_cut_off && demand.client == Client::Go;
+    let send_away = Route::Refuse(Refusal::SendAway);
     match (replica, others) {
         (ReplicaState::Fit, _) if !is_blocked && !is_overdue => Route::Here,
         (ReplicaState::Slow, _) if !is_blocked && keeps_stream => Route::Here,
@@ -160,19 +149,13 @@ pub(crate) fn who_serves(replica: ReplicaState, contact: Contact, demand: Demand
     }
 }
 
-/// Makes etcd's Go client try its next endpoint.
-fn send_away(demand: Demand) -> Route {
-    let is_pinned = demand.client == Client::Go34 && demand.need == Need::Login;
-    Route::Refuse(if is_pinned { Refusal::CutOff } else { Refusal::SendAway })
-}
-
 /// The call needs a leader, and no replica that this member reaches has one.
 fn without_a_leader(contact: Contact, demand: Demand) -> Route {
     let is_stream = matches!(demand.need, Need::Stream | Need::Renewal { .. });
     let wants_no_leader =
         demand.requires_leader && demand.need != Need::Login && (!is_stream || contact == Contact::Lost);
-    if demand.client.is_go() && !wants_no_leader {
-        return if contact >= Contact::CutOff { send_away(demand) } else { Route::Wait };
+    if demand.client == Client::Go && !wants_no_leader {
+        return if contact >= Contact::CutOff { Route::Refuse(Refusal::SendAway) } else { Route::Wait };
     }
     let loses_its_lease = matches!(demand.need, Need::Renewal { is_electing: false, .. });
     if demand.client == Client::Other && loses_its_lease && !wants_no_leader {
@@ -189,7 +172,7 @@ fn as_etcd(contact: Contact, demand: Demand) -> Route {
 
 #[cfg(test)]
 mod tests {
-    use super::Client::{Embedded, Go, Go34, Other};
+    use super::Client::{Embedded, Go, Other};
     use super::Contact::{CutOff, InTouch, Leaderless, Lost};
     use super::Need::{Login, Nothing, Quorum, Stream};
     use super::Others::{Declined, Exhausted, Untried};
@@ -255,8 +238,6 @@ mod tests {
             (Fit, CutOff, hasleader(Go, Nothing), Declined, NO_LEADER),
             (Fit, Leaderless, hasleader(Go, Login), Declined, Wait),
             (Fit, Lost, hasleader(Go, Login), Declined, SEND_AWAY),
-            (Fit, Lost, hasleader(Go34, Login), Declined, Route::Refuse(Refusal::CutOff)),
-            (Fit, CutOff, new(Go34, Quorum), Declined, SEND_AWAY),
             (Full, Lost, new(Go, Quorum), Declined, SEND_AWAY),
             (Fit, Leaderless, hasleader(Go, Stream), Declined, Wait),
             (Fit, CutOff, hasleader(Go, Stream), Declined, SEND_AWAY),

@@ -20,8 +20,8 @@ use tokio::task::JoinHandle;
 /// The keys and bytes read before yielding to other requests.
 const KEYS_PER_STEP: usize = 1000;
 const BYTES_PER_STEP: usize = 1 << 20;
-/// The keys that a read which cannot be split may look at without a thread of its own. Looking at this many in the index
-/// takes about as long as starting that thread. [`BYTES_PER_STEP`] limits the records.
+/// The keys that a read which cannot be split may look at without a thread of its own. It looks only at the index for
+/// most of them: [`BYTES_PER_STEP`] limits the records.
 const SHORT_READ_KEYS_MAX: usize = 8000;
 /// On its thread, such a read is charged for this many bytes at a time, because the budget has a lock.
 const UNCHARGED_BYTES_MAX: usize = 32 << 10;

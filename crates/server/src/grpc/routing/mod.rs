@@ -196,7 +196,7 @@ async fn search(
         let location = locate(shared, plan.method, &origin.keyspace, origin.hop.is_some()).await?;
         let is_kept_here = matches!(location, Location::Here(_)) && plan.others == Others::Declined;
         let route = location.route(shared, &plan, demand, if is_kept_here { Others::Declined } else { tried });
-        if matches!(route, Route::Refuse(Refusal::SendAway | Refusal::CutOff)) {
+        if route == Route::Refuse(Refusal::SendAway) {
             tokio::time::sleep(SEND_AWAY_DELAY).await;
         }
         match (route, location) {

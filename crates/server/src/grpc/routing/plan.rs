@@ -40,11 +40,7 @@ impl Plan {
         let is_last_resort = hop.is_some_and(|hop| hop.is_last_resort);
         let demand = Demand {
             need: need_of(method),
-            client: match client_api_minor(headers) {
-                Some(..5) => Client::Go34,
-                Some(_) => Client::Go,
-                None => Client::Other,
-            },
+            client: if client_api_minor(headers).is_some() { Client::Go } else { Client::Other },
             requires_leader: headers.get(REQUIRES_LEADER_HEADER).is_some_and(|value| value == "true"),
             is_accepted: false,
         };
@@ -112,7 +108,6 @@ fn works_without_quorum(method: Method, message: &[u8]) -> bool {
 pub(super) fn refusal_status(refusal: Refusal) -> Status {
     match refusal {
         Refusal::SendAway => Status::unavailable(SEND_AWAY),
-        Refusal::CutOff => Status::unavailable("quorate: this member is cut off from its leader"),
         Refusal::NoLeader => status(Error::NoLeader),
         Refusal::ConnectionLost => status(Error::TimeoutConnectionLost),
     }
