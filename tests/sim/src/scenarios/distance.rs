@@ -209,3 +209,22 @@ mod slow {
         }
     }
 }
+
+#[test]
+fn a_follower_that_misses_the_announcement_of_a_commit_learns_of_it_without_another_write() {
+    let mut cluster = distant_cluster(5);
+    let leader = cluster.leader();
+    let follower = (leader + 1) % 5;
+    let written = cluster.spawn(leader, |node| async move { node.keyspace().put("k", "v").await.unwrap() });
+    cluster.run_until("the write to end", |_| !written.is_empty());
+    // The follower has the entry, and the announcement is on its way.
+    cluster.run_for(Duration::from_millis(ONE_WAY_MS / 2));
+    cluster.network.reset(leader, follower);
+    cluster.run_for(Duration::from_millis(ONE_WAY_MS));
+    let revision = cluster.revision(leader);
+    assert_eq!(cluster.revision((leader + 2) % 5), revision);
+    assert!(cluster.revision(follower) < revision);
+
+    cluster.run_for(SETTLE);
+    assert_eq!((cluster.leader(), cluster.revision(follower)), (leader, revision));
+}
