@@ -316,9 +316,12 @@ impl Store {
         let share = (index.dirty_keys as usize).div_ceil(max.write_backs_left(&persistence.lag).max(1));
         let share = share.clamp(records, records.next_multiple_of(KEYS_PER_STEP));
         let mut left = if max.half().is_exceeded_by(&persistence.lag) { share } else { 0 };
-        // Long keys fill the memory long before their records reach the limit.
+        // Long keys fill the memory long before their records reach the limit. Those of a bulk delete are exempt, from
+        // the moment that it is applied.
         let has_too_many_keys = |persistence: &Persistence| {
-            persistence.lag.bulk_records == 0 && self.excess_queued_bytes(persistence, generation) > 0
+            persistence.lag.bulk_records == 0
+                && self.excess_queued_bytes(persistence, generation) > 0
+                && !generation.write_buffer.read().has_bulk_delete()
         };
         while left > 0 || max.is_exceeded_by(&persistence.lag) || has_too_many_keys(persistence) {
             let keys = if left > 0 { left.min(KEYS_PER_STEP) } else { KEYS_PER_STEP };

@@ -32,7 +32,8 @@ const DELETED_PAGES_MAX: usize = 2000;
 const PAGE_BYTES: usize = 4096;
 /// Bytes of keys and values after which a step stops reading.
 const READ_BYTES_MAX: usize = 16 << 20;
-/// A sweep reads this many times the size of the write buffer, so that space is freed soon even in a very long history.
+/// A sweep reads puts of this many times the size of the write buffer, so that space is freed soon even in a very long
+/// history. Tombstones do not count: a part of a bulk delete would rewrite the pages that the whole of it frees.
 const WRITE_BUFFERS_PER_SWEEP: usize = 32;
 
 /// Compacts a range of the records: first searches it for garbage, and then deletes that.
@@ -56,7 +57,7 @@ pub(crate) struct Sweep {
 #[derive(Clone, Copy)]
 enum Phase {
     Searching {
-        read_bytes: usize,
+        put_bytes: usize,
     },
     /// `is_last` is set if the range ends at the target.
     Deleting {
@@ -77,7 +78,7 @@ impl Sweep {
             due: Vec::new(),
             bytes_max,
             tombstones: 0,
-            phase: Phase::Searching { read_bytes: 0 },
+            phase: Phase::Searching { put_bytes: 0 },
         }
     }
 
@@ -85,7 +86,7 @@ impl Sweep {
     /// target. Removes those from the index, so that it never refers to a deleted record.
     /// That queues a copy of their keys for the checkpoint, so it also stops after about `key_bytes_max` of those.
     fn search(&mut self, generation: &Generation, records_max: usize, key_bytes_max: usize) -> Result<()> {
-        let Phase::Searching { read_bytes } = self.phase else { return Ok(()) };
+        let Phase::Searching { mut put_bytes } = self.phase else { return Ok(()) };
         let mut records = 0;
         let mut bytes = 0;
         let mut key_bytes = 0;
@@ -110,18 +111,16 @@ impl Sweep {
                 self.next = Rev::new(record.rev.main, record.rev.sub + 1);
                 records += 1;
                 bytes += record.payload_bytes();
+                put_bytes += if is_tombstone { 0 } else { record.payload_bytes() };
             }
             keys.sort_unstable();
             keys.dedup();
             key_bytes += keys.iter().map(|key| key.len()).sum::<usize>();
             generation.index.prune(keys, self.target);
-            is_full = self.garbage.bytes().max((read_bytes + bytes) / WRITE_BUFFERS_PER_SWEEP) >= self.bytes_max;
+            is_full = self.garbage.bytes().max(put_bytes / WRITE_BUFFERS_PER_SWEEP) >= self.bytes_max;
         }
-        self.phase = if is_last || is_full {
-            Phase::Deleting { deleted: 0, is_last }
-        } else {
-            Phase::Searching { read_bytes: read_bytes + bytes }
-        };
+        self.phase =
+            if is_last || is_full { Phase::Deleting { deleted: 0, is_last } } else { Phase::Searching { put_bytes } };
         Ok(())
     }
 

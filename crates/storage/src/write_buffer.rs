@@ -137,6 +137,10 @@ impl WriteBuffer {
         self.bytes + self.copied_bytes - self.bulk_deletes.iter().map(|(_, bytes)| *bytes).max().unwrap_or(0)
     }
 
+    pub fn has_bulk_delete(&self) -> bool {
+        !self.bulk_deletes.is_empty()
+    }
+
     /// Whether there is nothing to write back.
     pub fn is_empty(&self) -> bool {
         self.sealed == 0

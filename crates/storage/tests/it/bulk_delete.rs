@@ -78,6 +78,25 @@ fn compaction_deletes_records_in_revision_order() {
 }
 
 #[test]
+fn the_tombstones_of_long_keys_end_no_sweep() {
+    let engine = MemoryEngine::default();
+    let store = open_with_buffer(&engine, 16 << 10);
+    let mut model = Model::default();
+    // The puts are 400 KB of the 512 KiB that a sweep reads.
+    let long: Vec<Bytes> = keys("a", 400).iter().map(|key| [key, &[b'x'; 990][..]].concat().into()).collect();
+    put_all(&mut model, &store, &long, 0);
+    model.run(&store, model.write(&[], &long));
+    put_all(&mut model, &store, &keys("b", 1), 0);
+    model.run(&store, model.compact(model.revision()));
+    store.flush().unwrap();
+    let before = row_keys(&engine, RECORD_TABLE);
+    while store.metrics().records_compacted < 200 {
+        store.compaction_step(1).unwrap();
+    }
+    assert_eq!(row_keys(&engine, RECORD_TABLE), before[200..]);
+}
+
+#[test]
 fn a_deleted_key_passes_through_the_checkpoint_once() {
     let engine = MemoryEngine::default();
     let store = open(&engine);
@@ -142,6 +161,21 @@ mod slow {
         assert!(store.write_buffer_is_full(), "the limit still applies to other writes");
         store.write_back(0).unwrap();
         assert!(store.write_buffer_is_full(), "the exemption ends with the write-back");
+    }
+
+    #[test]
+    fn a_buffered_bulk_delete_forces_no_checkpoint_of_earlier_writes() {
+        let store = open(&MemoryEngine::default());
+        let mut model = Model::default();
+        let long: Vec<Bytes> = keys("a", BULK_KEYS).iter().map(|key| [key, &[b'x'; 50][..]].concat().into()).collect();
+        put_all(&mut model, &store, &long, 0);
+        store.flush().unwrap();
+        while store.checkpoint_step(10_000).unwrap() == Progress::Working {}
+
+        put_all(&mut model, &store, &keys("b", 100), 0);
+        model.run(&store, model.write(&[], &long));
+        assert_eq!(store.write_back(0).unwrap().records, 100);
+        assert_eq!(store.metrics().checkpoint_lag_records, 100);
     }
 
     #[test]
