@@ -167,7 +167,7 @@ def test_rolling_upgrade_from_the_previous_release(site, work):
     # Restarting a member while another is down would lose the quorum.
     last.run("systemctl", "stop", "quorate")
     before = site.invocations()
-    assert "QUORATE WARNING" in site.play("upgrade.yml", succeeds=False, quorate_wait_seconds=2)
+    assert "member db3 is down" in site.play("upgrade.yml", succeeds=False, quorate_wait_seconds=2)
     assert site.invocations() == before
     assert [installed_version(host) for host in site.hosts] == [previous.version] * 3
 
