@@ -2,7 +2,8 @@
 
 The emulator's XML API only uploads and downloads objects, and fails on an empty upload. This adapter implements
 listing, HEAD, DELETE, empty uploads and multipart uploads on top of it and its JSON API, and adds the ETag and
-Last-Modified headers. Neither of them checks credentials, preconditions or the minimum size of a part.
+Last-Modified headers. It also takes the JSON API's batches of deletes. Neither of them checks credentials,
+preconditions or the minimum size of a part.
 """
 
 import hashlib
@@ -11,6 +12,7 @@ import re
 import uuid
 from datetime import datetime
 from email.utils import format_datetime
+from http import HTTPStatus
 from urllib.parse import quote, unquote, urlencode
 from xml.sax.saxutils import escape
 
@@ -33,6 +35,8 @@ class XmlAdapter:
         """The parts of each incomplete multipart upload, by part number."""
 
     def handle(self, request: Request) -> Response:
+        if request.path == "/batch/storage/v1":
+            return self._delete_batch(request.body.decode())
         bucket, _, name = unquote(request.path[1:]).partition("/")
         objects = f"/storage/v1/b/{bucket}/o"
         if not name:
@@ -63,6 +67,14 @@ class XmlAdapter:
             headers = {"content-type": "multipart/related; boundary=b"}
             request = Request("POST", f"/upload/storage/v1/b/{bucket}/o?uploadType=multipart", headers, form)
         return Response(send(self._port, request).status, {"etag": _etag(body)})
+
+    def _delete_batch(self, parts: str) -> Response:
+        body = ""
+        for content_id, resource in re.findall(r"(?is)content-id: <(.*?)>.*?DELETE (\S+)", parts):
+            status = send(self._port, Request("DELETE", resource)).status
+            body += f"--b\r\nContent-Type: application/http\r\nContent-ID: <response-{content_id}>\r\n\r\n"
+            body += f"HTTP/1.1 {status} {HTTPStatus(status).phrase}\r\nContent-Length: 0\r\n\r\n\r\n"
+        return Response(200, {"content-type": "multipart/mixed; boundary=b"}, f"{body}--b--\r\n".encode())
 
     def _list(self, objects: str, query: dict[str, str]) -> Response:
         filters = {name: value for name, value in query.items() if name in ("prefix", "delimiter")}
