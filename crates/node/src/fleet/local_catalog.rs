@@ -1,8 +1,8 @@
 //! [`LocalCatalog`]: this member's copy of the catalog, which it edits while it leads the default keyspace.
 
+use super::catalog_watch::CatalogWatch;
 use super::error::KeyspaceError;
 use super::listed::active_replicas;
-use super::recorder::CatalogWatch;
 use crate::cluster::catalog::{Catalog, CatalogEdit};
 use crate::cluster::membership;
 use crate::common::error::Error;

@@ -11,6 +11,7 @@
 
 pub(crate) mod admin;
 pub(crate) mod alarms;
+mod catalog_watch;
 mod error;
 mod forwarded_calls;
 mod group_change;

@@ -4,7 +4,6 @@
 //! do not seem to have been down.
 
 mod absence;
-mod catalog;
 mod peer;
 mod replica;
 
@@ -15,7 +14,6 @@ use crate::common::ids::KeyspaceId;
 use crate::journal::{Event, EventKind, Mention, Source, length};
 use crate::keyspace::Group;
 use absence::SAMPLES_PER_ELECTION;
-pub(super) use catalog::CatalogWatch;
 use peer::PeerWatch;
 use quorate_core::MemberId;
 use replica::ReplicaWatch;

@@ -8,7 +8,7 @@ use quorate_proto::fleet_v1::KeyspaceRecord;
 use std::sync::Arc;
 
 #[derive(Default)]
-pub(in crate::fleet) struct CatalogWatch {
+pub(super) struct CatalogWatch {
     previous: Option<Arc<Catalog>>,
     /// Until then, the member applies changes from before its start.
     had_caught_up: bool,
