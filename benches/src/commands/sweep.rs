@@ -31,6 +31,9 @@ pub struct Args {
     /// Leave out the run at ten times the size
     #[arg(long)]
     no_growth: bool,
+    /// Do not wait for the servers' background work, or count it. An unoptimized server never looks idle
+    #[arg(long)]
+    no_settle: bool,
     /// Report the median of this many runs
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
@@ -52,6 +55,7 @@ pub async fn run(args: Args) -> Result<()> {
         sizes: if args.no_growth { vec![args.keys] } else { vec![args.keys, args.keys * 10] },
         values: args.values,
         rounds: args.rounds,
+        settles: !args.no_settle,
     };
     sweep::run(&plan, &rows).await
 }

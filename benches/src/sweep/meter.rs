@@ -48,25 +48,31 @@ impl Cost {
 pub struct Meter {
     start: Instant,
     servers: ServerCpu,
+    settles: bool,
     /// What commands and the client library have used since the start.
     pub client_cpu: Duration,
 }
 
 impl Meter {
-    /// Starts once the servers have finished their earlier work.
-    pub async fn start(cluster: &Cluster) -> Result<Meter> {
-        wait_until_quiet(cluster).await?;
+    /// With `settles`, it starts and finishes only once the servers have done their background work.
+    pub async fn start(cluster: &Cluster, settles: bool) -> Result<Meter> {
+        if settles {
+            wait_until_quiet(cluster).await?;
+        }
         let servers = ServerCpu::read(cluster)?;
         for pid in servers.0.keys() {
             // This resets the peak of resident memory.
             std::fs::write(format!("/proc/{pid}/clear_refs"), "5")?;
         }
-        Ok(Meter { start: Instant::now(), servers, client_cpu: Duration::ZERO })
+        Ok(Meter { start: Instant::now(), servers, settles, client_cpu: Duration::ZERO })
     }
 
     pub async fn finish(self, cluster: &Cluster) -> Result<Cost> {
         let time = self.start.elapsed();
-        let cpu = ServerCpu::read(cluster)?.since(&self.servers) + wait_until_quiet(cluster).await? + self.client_cpu;
+        let mut cpu = ServerCpu::read(cluster)?.since(&self.servers) + self.client_cpu;
+        if self.settles {
+            cpu += wait_until_quiet(cluster).await?;
+        }
         let mut peak_bytes = 0;
         for member in cluster.members.running() {
             peak_bytes = peak_rss_bytes(cluster.members.process(member))?.max(peak_bytes);

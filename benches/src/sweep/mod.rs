@@ -37,6 +37,8 @@ pub struct Plan {
     pub sizes: Vec<u64>,
     pub values: Vec<Values>,
     pub rounds: u32,
+    /// Whether to wait for the servers' background work, and count it.
+    pub settles: bool,
 }
 
 /// Measures the rows and prints the report.
@@ -82,7 +84,7 @@ async fn measure(plan: &Plan, row: &Row, values: Option<Values>, name: &str) -> 
     let mut pairs = Vec::new();
     for &size in &plan.sizes {
         let run_on = async |system: &System| {
-            let run = async { Site::start(system, row, values, size).await?.measure(row).await };
+            let run = async { Site::start(system, row, values, size, plan.settles).await?.measure(row).await };
             let result = tokio::time::timeout(TIMEOUT, run).await.context("timed out").flatten();
             let cost = result.with_context(|| format!("on {} at size {size}", system.name))?;
             figure::record(&system.name, &format!("{name}, size {size}"), &cost.figures())?;

@@ -57,13 +57,15 @@ pub struct Site {
     /// The first response to each call of the last gRPC step.
     replies: Vec<Bytes>,
     meter: Option<Meter>,
+    /// As in [`Meter::start`].
+    settles: bool,
     /// After `cluster`, so that the members are killed first.
     dir: TempDir,
 }
 
 impl Site {
     /// `size` is the number of small keys. Without `values`, the cluster stays empty.
-    pub async fn start(system: &System, row: &Row, values: Option<Values>, size: u64) -> Result<Site> {
+    pub async fn start(system: &System, row: &Row, values: Option<Values>, size: u64, settles: bool) -> Result<Site> {
         let dir = scratch_dir()?;
         let mut system = system.clone();
         if row.has_backup {
@@ -87,6 +89,7 @@ impl Site {
             size,
             replies: Vec::new(),
             meter: None,
+            settles,
             dir,
         };
         if values.is_some() {
@@ -106,7 +109,7 @@ impl Site {
 
     /// Starts to measure. A timed script calls this when it has prepared what it needs.
     pub async fn start_meter(&mut self) -> Result<()> {
-        self.meter = Some(Meter::start(&self.cluster).await?);
+        self.meter = Some(Meter::start(&self.cluster, self.settles).await?);
         Ok(())
     }
 

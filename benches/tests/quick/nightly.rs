@@ -178,7 +178,8 @@ fn every_row_of_the_sweep_runs() {
     let Some(server) = std::env::var_os("QUORATE_BIN") else { return skip("QUORATE_BIN") };
     let Some(etcd) = recent_etcd("etcd") else { return skip("etcd 3.5.30 (cargo xtask install-tools)") };
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorate-bench"));
-    command.args(["sweep", "--keys=20", "--values=small", "--no-growth", "--bin"]).arg(server).arg("--etcd").arg(etcd);
+    command.args(["sweep", "--keys=20", "--values=small", "--no-growth", "--no-settle"]);
+    command.arg("--bin").arg(server).arg("--etcd").arg(etcd);
     let output = command.output().expect("the benchmark starts");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     assert!(String::from_utf8_lossy(&output.stdout).contains("rpc KV/Put"), "{output:?}");
