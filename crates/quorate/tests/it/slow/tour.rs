@@ -12,7 +12,7 @@ use std::process::{Command, Stdio};
 use std::thread;
 use std::time::Duration;
 
-use quorate_testkit::wait::{accept_if, eventually_blocking};
+use quorate_testkit::wait::{WAIT_TIMEOUT, accept_if, eventually_blocking};
 
 use crate::programs::{Etcd, QUORATE, Release, bundled, etcd_server, installed, quorate_server, skip};
 use crate::steps::{AUTH, CLUSTER, KEYS, LEASES, LOCKS, OTHERS, STRICTER, Step};
@@ -47,6 +47,7 @@ impl Runner {
         let stdout = self.server.dir().join("stdout");
         let mut child = Command::new(&self.program)
             .args(["--endpoints", &self.server.endpoint()])
+            .args(["dial", "command"].map(|phase| format!("--{phase}-timeout={}s", WAIT_TIMEOUT.as_secs())))
             .args(args)
             .env_clear()
             .env("PATH", std::env::var_os("PATH").unwrap_or_default())
