@@ -4,6 +4,7 @@
 //! detects it. A seed counts only if it passes with no bug selected.
 
 use std::collections::BTreeMap;
+use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
 use std::sync::Mutex;
@@ -32,8 +33,12 @@ usage: cargo xtask sabotage [--bug NAME] [--seeds N] [--seed FIRST] [--sample K]
 
 const FOUND_PERCENT_MIN: usize = 95;
 
-/// A seed that takes longer has hung, which counts as detection.
-const SEED_TIMEOUT: Duration = Duration::from_secs(180);
+/// A seed that uses more CPU time has hung, which counts as detection. Real time would also count a busy machine.
+const SEED_CPU_SECONDS_MAX: u32 = 180;
+/// A seed that takes longer has a deadlock, which uses no CPU.
+const SEED_TIMEOUT: Duration = Duration::from_secs(1800);
+/// What the kernel sends at the limit on CPU time.
+const SIGXCPU: i32 = 24;
 
 struct Options {
     bugs: Vec<String>,
@@ -248,7 +253,9 @@ fn mode_args(mode: &str) -> Vec<&str> {
 
 /// Runs one seed and returns the invariant that it violates, if any.
 fn run_seed(program: &Path, args: &[&str], seed: u64) -> Result<Option<String>> {
-    let mut child = Command::new(program)
+    let mut child = Command::new("prlimit")
+        .args([&format!("--cpu={SEED_CPU_SECONDS_MAX}:"), "--core=0"])
+        .arg(program)
         .args(["--here", "--seed", &seed.to_string()])
         .args(args)
         .stdout(Stdio::piped())
@@ -279,6 +286,9 @@ fn run_seed(program: &Path, args: &[&str], seed: u64) -> Result<Option<String>> 
 fn violated_invariant(status: ExitStatus, text: &str) -> Option<String> {
     if status.success() {
         return None;
+    }
+    if status.signal() == Some(SIGXCPU) {
+        return Some("hang".into());
     }
     let first = text.lines().find_map(|line| line.strip_prefix("violation: "));
     let invariant = first.and_then(|line| line.split_once(':')).map(|(invariant, _)| invariant.to_owned());
