@@ -3,6 +3,7 @@
 //! A transfer belongs to one connection at a time. The sender may reconnect before this member notices that the old
 //! connection is dead, so resuming takes the transfer away from that one, whose late chunks then fail.
 
+use crate::common::budget::Budget;
 use crate::common::error::Error;
 use crate::common::ids::KeyspaceId;
 use crate::common::rare_path;
@@ -68,7 +69,8 @@ impl SnapshotReceiver {
             blocking(|| drop(kept));
         });
         state.metrics.snapshots_in_flight.fetch_add(1, Relaxed);
-        Ok((Incoming { slot, state: state.clone(), _is_connected: is_connected }, records))
+        let budget = group.options.budget.clone();
+        Ok((Incoming { slot, state: state.clone(), budget, _is_connected: is_connected }, records))
     }
 
     fn resume(&self, state: &GroupState, begin: &pb::SnapshotBegin) -> Result<Transfer, Error> {
@@ -86,21 +88,25 @@ fn start(group: &Group, begin: pb::SnapshotBegin) -> Result<Transfer, Error> {
     let meta = SnapshotMeta::decode(&begin.meta)?.with_times(&begin.revision_times);
     group.raft.admit_snapshot(&meta)?;
     let mut installer = state.store.begin_install().map_err(|error| install_error(state, error))?;
-    let budget = &group.options.budget;
-    let room_bytes = budget.room_beside_state() as u64;
+    limit_index(state, &mut installer, group.options.budget.room_beside_state() as u64);
+    tracing::info!(parent: &state.span, index = meta.applied.index, "receiving a snapshot from the leader");
+    rare_path::reached("incoming snapshot");
+    Ok(Transfer { begin, meta, installer })
+}
+
+/// Makes the new index replace the current one instead of growing beyond `room_bytes` beside it.
+fn limit_index(state: &GroupState, installer: &mut Installer, room_bytes: u64) {
     // Giving up a small index first would gain little.
     if state.store.metrics().index_bytes > room_bytes / 2 {
         installer.limit_index_bytes(room_bytes);
     }
-    tracing::info!(parent: &state.span, index = meta.applied.index, "receiving a snapshot from the leader");
-    rare_path::reached("incoming snapshot");
-    Ok(Transfer { begin, meta, installer })
 }
 
 /// A connection's hold on a transfer. Counts in the metrics until it is dropped.
 pub(crate) struct Incoming {
     slot: Arc<Slot>,
     state: Arc<GroupState>,
+    budget: Budget,
     _is_connected: oneshot::Sender<()>,
 }
 
@@ -109,6 +115,11 @@ impl Incoming {
     pub(super) fn push_chunk(&self, chunk: pb::SnapshotChunk) -> Result<(), Error> {
         let mut slot = self.slot.lock();
         let mut transfer = slot.take().ok_or_else(no_transfer)?;
+        // Both indexes can take more than they count, so the room on paper may not exist.
+        let index_bytes = transfer.installer.index_bytes();
+        if self.budget.is_short() && index_bytes > 0 {
+            limit_index(&self.state, &mut transfer.installer, index_bytes / 2);
+        }
         with_low_priority(|| chunk.records.iter().try_for_each(|item| transfer.installer.push_encoded(item)))
             .map_err(|error| install_error(&self.state, error))?;
         *slot = Some(transfer);
