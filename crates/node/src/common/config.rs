@@ -118,7 +118,8 @@ pub struct Config {
     pub quota_bytes: i64,
     /// Memory use of the key index at which NOSPACE is raised, unless `quota_bytes` is negative. A member briefly holds
     /// two indexes while it installs a snapshot. A member's keyspaces share this limit, and the largest stops first.
-    /// The default is half of the memory that the process may use.
+    /// The default is half of the memory that the process may use. With sled, a quarter of
+    /// [`NodeOptions::memory_bytes`] also limits it.
     pub index_bytes_max: u64,
     /// Whether NOSPACE stays raised until it is disarmed, as in etcd, instead of clearing when space is freed.
     pub alarm_sticky: bool,
@@ -200,6 +201,18 @@ impl Config {
             (0, EngineKind::Sled) => self.within_memory(32 << 20, 32),
             (0, EngineKind::Redb | EngineKind::Memory) => self.within_memory(8 << 20, 64),
             (bytes, _) => bytes,
+        }
+    }
+
+    /// The limit on the key indexes. At its peaks, sled takes about as much memory again for the same keys.
+    pub(crate) fn state_bytes_max(&self) -> usize {
+        if self.quota_bytes < 0 {
+            return usize::MAX;
+        }
+        let bytes = self.index_bytes_max.try_into().unwrap_or(usize::MAX);
+        match self.engine {
+            EngineKind::Sled => self.within_memory(bytes, 4),
+            EngineKind::Redb | EngineKind::Memory => bytes,
         }
     }
 
@@ -364,5 +377,14 @@ mod tests {
             assert!(matches!(&error, Some(Error::InvalidConfig(text)) if text.contains(name)), "{name}: {error:?}");
             assert!(!base.data_dir.exists());
         }
+    }
+
+    #[test]
+    fn sled_halves_the_memory_for_keys() {
+        let mut config = Config { index_bytes_max: 500, ..Config::default() };
+        config.options.memory_bytes = Some(1000);
+        assert_eq!(config.state_bytes_max(), 500);
+        config.engine = EngineKind::Sled;
+        assert_eq!(config.state_bytes_max(), 250);
     }
 }

@@ -30,9 +30,8 @@ pub(crate) struct Resources {
 impl Resources {
     /// Creates the member's resources, for the default keyspace.
     pub fn new(config: &Config, keyspace: &str) -> Self {
-        let state_bytes_max = if config.quota_bytes < 0 { u64::MAX } else { config.index_bytes_max };
         let budget = Budget::new(config.options.memory_bytes.map(usable_bytes))
-            .with_cap(Use::State, state_bytes_max.try_into().unwrap_or(usize::MAX))
+            .with_cap(Use::State, config.state_bytes_max())
             .with_cap(Use::Points, POINTS_MAX)
             .with_cap(Use::Scans, config.heavy_max)
             .with_cap(Use::LongReads, long_read::CONCURRENT_READS_MAX)
