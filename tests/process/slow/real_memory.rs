@@ -50,61 +50,82 @@ async fn memory_that_nothing_counts_makes_a_member_short_until_it_is_freed() {
 }
 
 mod nightly {
-    use super::*;
-    use quorate_proto::etcdserverpb::request_op::Request;
-    use quorate_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
-    use quorate_tests::engine_tests;
-    use quorate_tests::engines::Engines;
+    mod alone {
+        use super::super::*;
+        use quorate_proto::etcdserverpb::request_op::Request;
+        use quorate_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
+        use quorate_tests::client::Client;
+        use quorate_tests::engine_tests;
+        use quorate_tests::engines::Engines;
 
-    engine_tests! {
-        a_member_at_its_limit_catches_up_restarts_and_compacts: redb sled;
-    }
-
-    /// The keys share no prefix, so the index really takes what it counts.
-    fn new_keys() -> TxnRequest {
-        let put = |_| PutRequest { key: bytes(&incompressible(1000)), ..PutRequest::default() };
-        let puts = (0..100).map(put).map(|put| RequestOp { request: Some(Request::RequestPut(put)) });
-        TxnRequest { success: puts.collect(), ..TxnRequest::default() }
-    }
-
-    async fn a_member_at_its_limit_catches_up_restarts_and_compacts(engines: Engines) {
-        const BATCHES_BEFORE_THE_LIMIT: usize = 600;
-        let Some(_) = Quorate::find() else { return };
-        let spec = ClusterSpec::new(3).on(engines).with_memory_limit(128).flag("--wal-keep-bytes=131072");
-        let Some(mut cluster) = Cluster::start(spec.flag("--wal-segment-bytes=1048576")).await else { return };
-        let leader = cluster.wait_leader().await;
-        let client = cluster.client(leader);
-        let lagging = (leader + 1) % 3;
-        for _ in 0..BATCHES_BEFORE_THE_LIMIT {
-            client.kv().txn(new_keys()).await.expect("new keys");
+        engine_tests! {
+            a_member_at_its_limit_catches_up_restarts_and_compacts: redb sled;
         }
-        cluster.wait_member_serving(lagging).await;
-        cluster.kill9(lagging);
-        // Enough for the leader to purge the log that the other member needs.
-        for _ in 0..200 {
-            client.put("large", &incompressible(200_000)).await.expect("a put");
+
+        fn puts(pairs: impl IntoIterator<Item = (String, String)>) -> TxnRequest {
+            let put = |(key, value): (String, String)| PutRequest {
+                key: key.into(),
+                value: value.into(),
+                ..PutRequest::default()
+            };
+            let puts = pairs.into_iter().map(put).map(|put| RequestOp { request: Some(Request::RequestPut(put)) });
+            TxnRequest { success: puts.collect(), ..TxnRequest::default() }
         }
-        let refusal = eventually("the limit", async || {
-            for _ in 0..100 {
-                if let Err(status) = client.kv().txn(new_keys()).await {
-                    return Some(status);
-                }
+
+        /// The keys share no prefix, so the index really takes what it counts.
+        fn new_keys() -> TxnRequest {
+            puts((0..100).map(|_| (incompressible(1000), String::new())))
+        }
+
+        /// Sends `txn` until it is not rejected for a passing shortage of memory, as after a burst in sled's cache.
+        async fn write(client: &Client, txn: TxnRequest) -> Result<(), tonic::Status> {
+            let is_shortage = |status: &tonic::Status| status.message() == "etcdserver: too many requests";
+            eventually("memory for a write", async || {
+                let outcome = client.kv().txn(txn.clone()).await.map(drop);
+                (!outcome.as_ref().is_err_and(is_shortage)).then_some(outcome)
+            })
+            .await
+        }
+
+        async fn a_member_at_its_limit_catches_up_restarts_and_compacts(engines: Engines) {
+            // The index has room for 650 or more, but the real usage can raise NOSPACE sooner.
+            const BATCHES_BEFORE_THE_LIMIT: usize = 500;
+            // sled exceeds its cache, so the manual allows it only above 256 MiB.
+            let memory_mib = if engines == Engines::Sled { 288 } else { 128 };
+            let Some(_) = Quorate::find() else { return };
+            let spec = ClusterSpec::new(3).on(engines).with_memory_limit(memory_mib).flag("--wal-keep-bytes=131072");
+            let Some(mut cluster) = Cluster::start(spec.flag("--wal-segment-bytes=1048576")).await else { return };
+            let leader = cluster.wait_leader().await;
+            let client = cluster.client(leader);
+            let lagging = (leader + 1) % 3;
+            for _ in 0..BATCHES_BEFORE_THE_LIMIT {
+                write(&client, new_keys()).await.expect("new keys");
             }
-            None
-        });
-        assert_eq!(refusal.await.message(), "etcdserver: mvcc: database space exceeded");
-        cluster.wait_for_flushes().await;
+            cluster.wait_member_serving(lagging).await;
+            cluster.kill9(lagging);
+            // Enough for the leader to purge the log that the other member needs.
+            for _ in 0..200 {
+                write(&client, puts([("large".to_owned(), incompressible(200_000))])).await.expect("a put");
+            }
+            cluster.wait_for_flushes().await;
+            let refusal = loop {
+                if let Err(status) = write(&client, new_keys()).await {
+                    break status;
+                }
+            };
+            assert_eq!(refusal.message(), "etcdserver: mvcc: database space exceeded");
 
-        cluster.restart(lagging);
-        cluster.wait_member_serving(lagging).await;
-        assert!(cluster.log(lagging).contains("receiving a snapshot"));
-        cluster.kill9(lagging);
-        cluster.restart(lagging);
-        cluster.wait_member_serving(lagging).await;
-        let (revision, _) = client.get("large", false).await.expect("a read");
-        let compaction = CompactionRequest { revision, physical: true };
-        cluster.client(lagging).kv().compact(compaction).await.expect("a compaction");
-        cluster.assert_replicas_equal().await;
-        assert_eq!([0, 1, 2].map(|member| cluster.memory(member).kills().unwrap()), [0; 3]);
+            cluster.restart(lagging);
+            cluster.wait_member_serving(lagging).await;
+            assert!(cluster.log(lagging).contains("receiving a snapshot"));
+            cluster.kill9(lagging);
+            cluster.restart(lagging);
+            cluster.wait_member_serving(lagging).await;
+            let (revision, _) = client.get("large", false).await.expect("a read");
+            let compaction = CompactionRequest { revision, physical: true };
+            cluster.client(lagging).kv().compact(compaction).await.expect("a compaction");
+            cluster.assert_replicas_equal().await;
+            assert_eq!([0, 1, 2].map(|member| cluster.memory(member).kills().unwrap()), [0; 3]);
+        }
     }
 }
