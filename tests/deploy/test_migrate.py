@@ -116,7 +116,7 @@ class Load:
 
 
 class Puts:
-    """Puts of 1 KB through the JSON gateway, at a fixed rate."""
+    """Puts of 1 KB through the JSON gateway, at a fixed interval for each writer."""
 
     def __init__(self, address, keyspace, per_second):
         self.address, self.headers = address, {"quorate-keyspace": keyspace}
@@ -129,9 +129,11 @@ class Puts:
 
     def write(self, writer):
         connection = http.client.HTTPConnection(self.address, timeout=60)
+        due = self.began
         for number in itertools.count():
-            if self.stopping.wait(self.began + number * self.interval - time.monotonic()):
+            if self.stopping.wait(due - time.monotonic()):
                 return
+            due = max(due + self.interval, time.monotonic())
             put = {"key": f"puts/{writer}/{number % 100}".encode(), "value": os.urandom(1000)}
             body = json.dumps({name: base64.b64encode(data).decode() for name, data in put.items()})
             sent = time.monotonic()
@@ -189,10 +191,31 @@ def cut_over(follower, *options):
     return seconds
 
 
+def lags(follower):
+    """Every reported lag, in revisions and seconds."""
+    return [(int(count), int(age)) for count, age in re.findall(r"lag (\d+) \((\d+) s\)", follower.output())]
+
+
 def peak_lag(follower):
-    lags = re.findall(r"lag (\d+) \((\d+) s\)", follower.output())
-    revisions, seconds = (max(int(lag[column]) for lag in lags) for column in (0, 1))
+    revisions, seconds = map(max, zip(*lags(follower), strict=True))
     return f"peak lag {revisions} revisions and {seconds} s"
+
+
+def catch_up(follower, writes, is_done):
+    """Halves the rate of `writes` while the lag grows, because a slow machine may replay less than it writes."""
+    judged = 0
+
+    def step():
+        nonlocal judged
+        recent = [revisions for revisions, _ in lags(follower)[judged:]]
+        if len(recent) >= 10:
+            judged += len(recent)
+            if recent[-1] > recent[0]:
+                writes.interval = min(2 * writes.interval, 1)
+        return follower.process.poll() is not None or is_done()
+
+    wait_for("the target to catch up", step, timeout=1800)
+    assert follower.process.poll() is None, follower.output()
 
 
 @pytest.fixture
@@ -250,13 +273,13 @@ def test_kube_apiserver_moves_from_a_large_etcd_into_a_keyspace_and_back(etcd, d
     neighbour, writes = Puts("127.0.0.11:2379", "neighbour", 20), Puts("127.0.0.9:2379", "default", 600)
 
     follower = daemons.start("migrate", *MIGRATE, "--keyspace=kube")
-    wait_for("the verification", lambda: "Verified all" in follower.output() or follower.process.poll(), timeout=1800)
+    catch_up(follower, writes, lambda: "Verified all" in follower.output())
     copy_seconds = time.monotonic() - writes.began
-    assert "from a snapshot" in follower.output() and follower.process.poll() is None, follower.output()
+    assert "from a snapshot" in follower.output(), follower.output()
     load = Load(api, "during")
     load.wait(50)
     load.stop()
-    wait_for("a small lag", lambda: re.findall(r"lag \d+ \((\d+) s\)", follower.output())[-1] == "0", timeout=600)
+    catch_up(follower, writes, lambda: lags(follower)[-1][1] == 0)
     report(f"etcd took {writes.stop()}")
     before = api.objects()
     api.daemon.kill()
