@@ -88,6 +88,29 @@ mod slow {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
+    async fn a_compaction_while_the_sources_keys_are_read_does_not_end_the_migration() {
+        const VALUE_BYTES: usize = 50_000;
+        let Some([_, etcd]) = etcd_versions() else { return };
+        let (source, target) = tokio::join!(Cluster::start(&etcd, 1, &[]), Cluster::quorate(1));
+        target.client.keyspace_create("a", KeyspaceOptions::new(), None).await.unwrap();
+        for number in 0..1000 {
+            source.client.put(format!("large/{number}"), vec![1; VALUE_BYTES], None).await.unwrap();
+        }
+        overtake(&source.client).await;
+        let newest = source.client.put("key", "last", None).await.unwrap().revision;
+
+        let follower = migrate_into("a", &source, &target).start(&[]);
+        wait_while_running(&follower, "the first page of keys", async || {
+            let metrics = source.metrics();
+            let sent = metrics.lines().find_map(|line| line.strip_prefix("etcd_network_client_grpc_sent_bytes_total "));
+            sent.unwrap().parse::<f64>().unwrap() > 10.0 * VALUE_BYTES as f64
+        })
+        .await;
+        source.client.compact(newest).await.unwrap();
+        wait_for_output(&follower, "Verified all 1001 keys");
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
     async fn the_unfinished_copy_of_another_source_is_not_replaced() {
         let Some([_, etcd]) = etcd_versions() else { return };
         let (first, second, target) =

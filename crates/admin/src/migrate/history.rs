@@ -7,7 +7,7 @@
 use std::cmp::Reverse;
 
 use bytes::Bytes;
-use quorate_client::{Event, EventKind, KeyValue};
+use quorate_client::{Error as ClientError, Event, EventKind, KeyValue};
 
 use super::cluster::{Cluster, FIRST_KEY, FIRST_PAGE_LIMIT, next_page_limit};
 use super::error::Result;
@@ -20,6 +20,8 @@ use crate::requests::successor;
 /// Limits on what is seeded this way. The keys are held in memory.
 const REVISIONS_MAX: i64 = 500_000;
 const BYTES_MAX: usize = 256 << 20;
+/// How often the keys are read before compactions count as too frequent.
+const READS_MAX: usize = 3;
 
 /// The most revisions that are generated ahead of the target.
 const ROUND_REVISIONS_MAX: usize = 1024;
@@ -42,7 +44,18 @@ pub enum Seeding {
 }
 
 impl Base {
+    /// Every compaction of the source removes the revision that this reads, so it then starts again.
     pub async fn read(source: &Cluster) -> Result<Seeding> {
+        for _ in 0..READS_MAX {
+            match Self::read_oldest(source).await {
+                Err(error) if error.is(ClientError::is_compacted) => {}
+                result => return result,
+            }
+        }
+        Ok(Seeding::Snapshot("the source compacts its history faster than its keys can be read".to_owned()))
+    }
+
+    async fn read_oldest(source: &Cluster) -> Result<Seeding> {
         let revision = source.oldest_revision(1).await?;
         // Such a jump is far larger than the rest of the history, so it includes the middle.
         let newest = source.revision().await?;
