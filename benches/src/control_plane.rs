@@ -12,7 +12,6 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -202,7 +201,7 @@ impl ControlPlane {
         mut watcher: Watchers,
         mut revision: i64,
         count: &Cell<usize>,
-    ) -> Result<Infallible> {
+    ) -> Result<!> {
         loop {
             match watcher.next_events().await {
                 Ok(events) => {
@@ -287,7 +286,7 @@ impl ControlPlane {
         Ok(())
     }
 
-    async fn list_pods_slowly(&self) -> Result<Infallible> {
+    async fn list_pods_slowly(&self) -> Result<!> {
         let mut next = None;
         let mut turn = 0;
         loop {

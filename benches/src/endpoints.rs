@@ -1,7 +1,6 @@
 //! One connection to each member, with the failover of an API server's client. Every failed call is counted.
 
 use std::cell::{Cell, RefCell};
-use std::convert::Infallible;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow};
@@ -46,7 +45,7 @@ impl Endpoints {
     }
 
     /// Opens the connections that have failed again, once their members serve.
-    pub async fn reconnect(&self) -> Infallible {
+    pub async fn reconnect(&self) -> ! {
         loop {
             sleep(RETRY_INTERVAL).await;
             for (position, port) in self.ports.iter().enumerate() {

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::{Map, Value, json};
 
 const WORKLOADS: u64 = 500;
@@ -145,7 +145,7 @@ struct Source(SmallRng);
 impl Source {
     fn words(&mut self, count: usize, separator: &str) -> String {
         let words: Vec<_> = WORDS.split(' ').collect();
-        words.choose_multiple(&mut self.0, count).copied().collect::<Vec<_>>().join(separator)
+        words.sample(&mut self.0, count).copied().collect::<Vec<_>>().join(separator)
     }
 
     fn hex(&mut self, digits: usize) -> String {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::{CompactionRequest, DefragmentRequest, RangeRequest};
-use rand::RngCore;
+use rand::Rng;
 
 use crate::cluster::{Cluster, Network, System};
 use crate::connection::{Connection, wait_until_serving};

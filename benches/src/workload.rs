@@ -6,7 +6,7 @@ use quorate_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse, PutRequest, RangeRequest,
 };
 use rand::rngs::SmallRng;
-use rand::{Rng, RngCore, SeedableRng};
+use rand::{Rng, RngExt, SeedableRng};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
@@ -86,7 +86,7 @@ pub enum Client {
         filling: Vec<u8>,
     },
     /// Sends the Kubernetes mix on one connection.
-    Kubernetes(kubernetes::Client),
+    Kubernetes(Box<kubernetes::Client>),
     /// Renews its own lease on its own stream.
     KeepAlive {
         /// The lease id.
@@ -115,7 +115,8 @@ impl Client {
         if workload == Workload::Kubernetes {
             let lease = connection.lease().lease_grant(LeaseGrantRequest { ttl: LEASE_TTL_SECONDS, id: 0 }).await?;
             let lease = lease.into_inner().id;
-            return Ok(Client::Kubernetes(kubernetes::Client::new(connection, data.clone(), lease, random, filling)));
+            let client = kubernetes::Client::new(connection, data.clone(), lease, random, filling);
+            return Ok(Client::Kubernetes(Box::new(client)));
         }
         Ok(Client::Kv {
             connections: connections.iter().map(Connection::kv).collect(),

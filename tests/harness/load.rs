@@ -10,7 +10,7 @@ use quorate_checker::register::assert_linearizable;
 use quorate_testkit::wait::{WAIT_TIMEOUT, accept_if, eventually};
 use rand::distr::{Alphabetic, SampleString};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::task::JoinHandle;
 use tonic::Status;
 

@@ -7,7 +7,7 @@ use quorate_tests::engine_tests;
 use quorate_tests::engines::Engines;
 use quorate_tests::load::{Load, LoadSpec};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 // Crashes exercise each engine's own recovery, so the tests run on every engine.
 engine_tests! {

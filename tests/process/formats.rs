@@ -21,7 +21,7 @@ use quorate_tests::quorate::Quorate;
 use quorate_tests::tools::scratch_dir;
 use quorate_wal::{Completion, LogEntry, LogState, OsDisk, Wal, WalError, WalOptions};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use sha2::{Digest, Sha256};
 
 /// Boundary values that tend to break decoders.

@@ -1,5 +1,6 @@
 //! Keyspaces through the command line and the Rust client.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
@@ -187,7 +188,7 @@ async fn no_request_goes_to_a_server_that_ignores_the_selection() {
     let options = ConnectOptions::new().keyspace("a").timeout(WAIT_TIMEOUT);
     let client = Client::connect([&cli.endpoint], options).await.unwrap();
     for error in [client.put("key", "value", None).await.unwrap_err(), client.watch("key", None).await.unwrap_err()] {
-        assert!(matches!(error, Error::Rejected { .. }), "{error:?}");
+        assert_matches!(error, Error::Rejected { .. });
     }
     for (line, expected) in [
         ("--keyspace a put key value", "does not support keyspaces"),

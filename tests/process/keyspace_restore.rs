@@ -1,5 +1,6 @@
 //! Restores snapshots and continuous backups into new keyspaces of a running cluster.
 
+use std::assert_matches;
 use std::path::{Path, PathBuf};
 
 use quorate_client::{
@@ -262,7 +263,7 @@ async fn an_interrupted_upload_is_deleted() {
     let upload = begin(&cluster, &admin, "eu", 1, &snapshot).await;
     cluster.kill9(1);
     let error = upload.finish().await.unwrap_err();
-    assert!(matches!(&error, Error::Rejected { message, .. } if message.contains("m1")), "{error:?}");
+    assert_matches!(&error, Error::Rejected { message, .. } if message.contains("m1"));
     cluster.restart(1);
     cluster.wait_serving().await;
     assert_eq!(keyspace_files(&cluster, 1), [] as [PathBuf; 0]);

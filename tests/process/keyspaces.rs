@@ -1,5 +1,6 @@
 //! Named keyspaces on real processes: forwarding, isolation and moves.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
@@ -47,7 +48,7 @@ async fn a_member_without_a_replica_forwards_every_kind_of_call() {
     assert!(watch.next().await.expect("an event").expect("an event").events[0].kv.value == large);
     assert!(client.get("k", None).await.expect("a get").kvs[0].value == large);
     let rejection = client.put("k", vec![7; 3 << 20], None).await.expect_err("over the size limit");
-    assert!(matches!(rejection, Error::Rejected { .. }), "{rejection:?}");
+    assert_matches!(rejection, Error::Rejected { .. });
     assert_eq!((count(&client).await, count(&admin).await, replica_files(&cluster, 1 - holder)), (1, 0, 0));
 
     let address = other.trim_start_matches("http://");

@@ -8,6 +8,7 @@ use quorate_tests::client::{Client, bytes};
 use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::engine_tests;
 use quorate_tests::engines::Engines;
+use std::assert_matches;
 use tonic::{Code, Request, Status};
 
 // The engine matters only when a new member receives the data, so those tests run on every engine. The others each use
@@ -25,7 +26,7 @@ engine_tests! {
 async fn change<T>(client: &Client, call: impl AsyncFn() -> Result<tonic::Response<T>, Status>) -> T {
     eventually("the membership change", async || {
         client.with_deadline(call()).await.inspect_err(|status| {
-            assert!(matches!(status.code(), Code::Unavailable | Code::FailedPrecondition), "{status}");
+            assert_matches!(status.code(), Code::Unavailable | Code::FailedPrecondition, "{status}");
         })
     })
     .await
@@ -53,7 +54,7 @@ async fn promote(cluster: &Cluster, via: usize, id: u64) {
 fn assert_rejected_by_learner(status: &Status) {
     assert_eq!(status.message(), "etcdserver: rpc not supported for learner");
     // Up to etcd 3.5 the code was `Unavailable`, which made clients retry.
-    assert!(matches!(status.code(), Code::FailedPrecondition | Code::Unavailable), "{status}");
+    assert_matches!(status.code(), Code::FailedPrecondition | Code::Unavailable, "{status}");
 }
 
 async fn fill(cluster: &Cluster, prefix: &str, count: usize) {

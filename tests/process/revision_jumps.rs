@@ -1,5 +1,6 @@
 //! No revision is used twice after a restore of several members, or after `--force-new-cluster`.
 
+use std::assert_matches;
 use std::fs;
 use std::path::Path;
 
@@ -146,10 +147,8 @@ async fn a_compaction_to_a_skipped_revision_ends_at_a_readable_one() {
     let jumped_to = put(&cluster, "forced").await - 1;
     cli(&cluster, 0).run(&format!("compaction {LOST}"));
     let error = watch(&cluster, 0, KEPT, 1).await.expect_err("it is compacted");
-    assert!(
-        matches!(error, Error::WatchCompacted { compact_revision, .. } if compact_revision == jumped_to),
-        "{error:?}"
-    );
+    assert_matches!(error, Error::WatchCompacted { compact_revision, .. } if compact_revision == jumped_to,
+        "{error:?}");
     assert_eq!(cli(&cluster, 0).run(&format!("get k --rev {jumped_to}")), "k\nkept\n");
 }
 

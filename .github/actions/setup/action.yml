@@ -8,10 +8,10 @@ runs:
       with:
         init-shell: none
         micromamba-binary-path: /usr/local/bin/micromamba
-    # Debian's Node.js is older than the console's linters are tested with.
+    # Debian's Node.js is too old for the console's linters.
     - uses: actions/setup-node@v5
       with:
-        node-version: 20
+        node-version: 26
     - shell: bash
       run: |
         # Another user owns the checkout, so git would refuse to tell the build its commit.

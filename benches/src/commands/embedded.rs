@@ -10,7 +10,7 @@ use quorate_client::store::Db;
 use quorate_client::{Client, ConnectOptions};
 use quorate_node::{EngineKind, Node};
 use quorate_testkit::{Process, Server, free_address};
-use redb::{ReadableDatabase, TableDefinition};
+use redb::{ReadableDatabase, ReadableTable, TableDefinition};
 
 use crate::figure::{self, Figure, QUORATE};
 

@@ -7,7 +7,6 @@ mod chart;
 mod record;
 
 use std::cell::RefCell;
-use std::convert::Infallible;
 use std::ops::Range;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -198,7 +197,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    async fn sample(&self) -> Result<Infallible> {
+    async fn sample(&self) -> Result<!> {
         let mut newest_base = None;
         loop {
             let mut sample = Sample { at: self.start.elapsed(), ..Sample::default() };

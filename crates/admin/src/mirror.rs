@@ -16,7 +16,6 @@
 //! ```
 
 use std::collections::HashSet;
-use std::convert::Infallible;
 use std::iter::Peekable;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -176,7 +175,7 @@ impl Mirroring {
     ///
     /// # Errors
     /// A cluster is unavailable at the start, a request is rejected, the watch fails, or either side is replaced.
-    pub async fn run(&self) -> Result<Infallible, Error> {
+    pub async fn run(&self) -> Result<!, Error> {
         [&self.from, &self.to].iter().for_each(|side| side.cluster_id.store(0, Relaxed));
         self.check_clusters().await?;
         let mut start = self.start_revision;
@@ -325,7 +324,7 @@ impl Mirroring {
     }
 
     fn renamed(&self, key: &[u8]) -> Vec<u8> {
-        let rest = key.strip_prefix(&self.prefix[..]).unwrap_or(key);
+        let rest = key.trim_prefix(&self.prefix[..]);
         [self.target_prefix(), rest].concat()
     }
 

@@ -12,7 +12,7 @@ pub fn parse_size(text: &str) -> Result<u64, &'static str> {
     const INVALID: &str = "expected a size such as 2GiB, 500MB or 1048576";
     let text = text.trim().to_ascii_lowercase();
     let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len()));
-    let unit_bytes: u128 = match unit.strip_suffix('b').unwrap_or(unit).trim_start() {
+    let unit_bytes: u128 = match unit.trim_suffix('b').trim_start() {
         "" => 1,
         "k" => 1_000,
         "m" => 1_000_000,

@@ -1,5 +1,6 @@
 use crate::{BucketPlan, Database, Plan, PlanMismatch, ReadError, Source, Writer};
 use proptest::prelude::*;
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::io;
 
@@ -116,7 +117,7 @@ fn truncated_files_are_rejected() {
     let bytes = written(&some_buckets());
     for length in [0, 100, 4096, 8192, bytes.len() - 1] {
         let error = read(bytes[..length].to_vec()).unwrap_err();
-        assert!(matches!(error, ReadError::Damaged { .. }), "{length}: {error}");
+        assert_matches!(error, ReadError::Damaged { .. }, "{length}: {error}");
     }
 }
 

@@ -49,7 +49,7 @@ pub struct Context {
 }
 
 /// Default timeout of commands that read or rewrite a member's whole database; effectively unlimited.
-const LONG_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+const LONG_TIMEOUT: Duration = Duration::from_hours(24);
 
 /// What grpc-go uses when the keepalive timeout is zero.
 const GRPC_PING_TIMEOUT: Duration = Duration::from_secs(20);

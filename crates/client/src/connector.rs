@@ -143,7 +143,7 @@ impl Connector {
 }
 
 /// A member that is not ready withholds its SETTINGS until a request arrives, so this sends one that has no effect.
-async fn request_settings(channel: Channel) -> std::convert::Infallible {
+async fn request_settings(channel: Channel) -> ! {
     sleep(SETTINGS_PATIENCE).await;
     // The handshake reports a broken connection, and the response does not matter.
     let _ = HealthClient::new(channel).check(HealthCheckRequest::default()).await;

@@ -218,7 +218,7 @@ impl Checker {
     }
 
     /// Counts the rounds in which another server responds, for as long as this one is silent.
-    async fn compare(&self) -> std::convert::Infallible {
+    async fn compare(&self) -> ! {
         let server = &self.servers[self.index];
         loop {
             let mut rounds = 0;

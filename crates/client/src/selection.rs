@@ -123,6 +123,7 @@ impl UnsupportedEndpoints {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::assert_matches;
 
     #[test]
     fn only_dns_labels_are_names() {
@@ -130,7 +131,7 @@ mod tests {
             assert!(Selection::new(name).is_ok(), "{name}");
         }
         for name in ["", "-a", "a-", "A", "a b", "a.b", "a\n", "ä", &"a".repeat(64)] {
-            assert!(matches!(Selection::new(name), Err(Error::InvalidArgument(_))), "{name:?}");
+            assert_matches!(Selection::new(name), Err(Error::InvalidArgument(_)), "{name:?}");
         }
     }
 

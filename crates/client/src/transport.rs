@@ -738,6 +738,7 @@ fn ranked_error(endpoint: &Backend, status: &Status) -> (ErrorRank, Error) {
 mod tests {
     use super::*;
     use crate::error::text;
+    use std::assert_matches;
 
     const READ: Method = Method { path: "/etcdserverpb.KV/Range", effect: Effect::Read, needs_leader: true };
 
@@ -749,8 +750,8 @@ mod tests {
         let decode = |method: Method| {
             method.decode::<String>(Reply { endpoint: faulty.clone(), body: Bytes::from_static(b"\xff") })
         };
-        assert!(matches!(decode(READ), Err(Error::Rejected { code: Code::Internal, .. })));
-        assert!(matches!(decode(Method { effect: Effect::Write, ..READ }), Err(Error::UnknownOutcome { .. })));
+        assert_matches!(decode(READ), Err(Error::Rejected { code: Code::Internal, .. }));
+        assert_matches!(decode(Method { effect: Effect::Write, ..READ }), Err(Error::UnknownOutcome { .. }));
         assert!((0..4).all(|_| next_endpoint().url != faulty.url));
     }
 

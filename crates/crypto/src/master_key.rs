@@ -97,7 +97,7 @@ fn typed(text: &str) -> Option<[u8; KEY_BYTES]> {
 /// Decodes hex or base64 of any length.
 fn decode(text: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
     let text: Zeroizing<Vec<u8>> = Zeroizing::new(text.iter().copied().filter(|c| !c.is_ascii_whitespace()).collect());
-    let hex = HEXLOWER_PERMISSIVE.decode(text.strip_prefix(b"0x").unwrap_or(&text)).ok();
+    let hex = HEXLOWER_PERMISSIVE.decode(text.trim_prefix(b"0x")).ok();
     let unpadded = text.strip_suffix(b"==").or(text.strip_suffix(b"=")).unwrap_or(&text);
     hex.or_else(|| STANDARD_NO_PAD.decode(unpadded).or_else(|_| URL_SAFE_NO_PAD.decode(unpadded)).ok())
         .map(Zeroizing::new)

@@ -86,7 +86,7 @@ impl Endpoint {
     pub fn authority(&self) -> String {
         let Self::Tcp { host, port, tls } = self else { return "localhost".to_owned() };
         let authority = join_host_port(without_zone(host), *port);
-        authority.strip_suffix(if *tls { ":443" } else { ":80" }).unwrap_or(&authority).to_owned()
+        authority.trim_suffix(if *tls { ":443" } else { ":80" }).to_owned()
     }
 }
 

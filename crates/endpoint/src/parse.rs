@@ -181,7 +181,7 @@ impl<'a> Parts<'a> {
             Some((host, port)) if !address.ends_with(']') => (host, Some(port)),
             Some(_) | None => (address, None),
         };
-        let bracketed = written.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
+        let bracketed = written.strip_circumfix('[', ']');
         let host = bracketed.unwrap_or(written);
         let is_ipv6 = without_zone(host).parse::<Ipv6Addr>().is_ok() && !host.ends_with('%');
         let is_host_char = |c: char| c.is_alphanumeric() || "-._".contains(c) || TOLERATED_IN_HOST.contains(c);
@@ -218,7 +218,7 @@ fn strip_resolver(text: &str) -> Result<&str, ParseError> {
 fn parse_unix(text: &str) -> Result<Option<Endpoint>, ParseError> {
     for (scheme, prefix, tls) in [("unix", "", false), ("unixs", "", true), ("unix-abstract", "@", false)] {
         let Some(rest) = strip_scheme(text, scheme) else { continue };
-        return match rest.strip_prefix("//").unwrap_or(rest) {
+        return match rest.trim_prefix("//") {
             "" => Err(ParseError::MissingPath),
             path if path.contains(char::is_control) => Err(ParseError::WhiteSpace),
             path => Ok(Some(Endpoint::Unix { path: format!("{prefix}{path}").into(), tls })),

@@ -85,7 +85,7 @@ fn to_nanos(number: &str, unit: &str) -> Option<u64> {
 }
 
 fn split_sign(text: &str) -> (bool, &str) {
-    (text.starts_with('-'), text.strip_prefix(['+', '-']).unwrap_or(text))
+    (text.starts_with('-'), text.trim_prefix(['+', '-']))
 }
 
 #[cfg(test)]

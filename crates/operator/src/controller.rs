@@ -1,6 +1,5 @@
 //! What every kind of resource has in common: the loop of passes, the finalizer, and the reporting of errors.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -120,7 +119,7 @@ pub async fn run<S: Reconcile>(client: Client, namespace: Option<&str>, identity
     let reconcile = move |cached: Arc<Object<S>>, _: Arc<()>| {
         let passing = pass(client.clone(), recorder.clone(), cached);
         async move {
-            Ok::<_, Infallible>(passing.await.unwrap_or_else(|error| {
+            Ok::<_, !>(passing.await.unwrap_or_else(|error| {
                 tracing::warn!(%error, "the pass failed");
                 Action::requeue(ERROR_INTERVAL)
             }))

@@ -13,7 +13,7 @@ use crate::system_tables::{SystemKey, SystemTables};
 use crate::times::StoredTimes;
 use crate::write_buffer::WriteBuffer;
 use crate::{EngineError, Result, StorageError, Store, StoreConfig};
-use parking_lot::{Mutex, RwLock};
+use parking_lot::{FairMutex, Mutex, RwLock};
 use quorate_core::GroupId;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -78,7 +78,7 @@ impl Store {
             compaction: Mutex::new(state.compaction),
             is_compressing: AtomicBool::new(state.compression.is_enabled),
             saved_bytes: AtomicI64::new(saved_bytes),
-            persistence: Mutex::new(Persistence::new(state, format, lag, Trainer::new(config), stored_times)),
+            persistence: FairMutex::new(Persistence::new(state, format, lag, Trainer::new(config), stored_times)),
         })
     }
 

@@ -20,7 +20,7 @@ use crate::times::RevisionTimes;
 use crate::write_buffer::{Entry, SharedRecords, WriteBuffer, is_bulk_delete};
 use crate::{Progress, ReadView, Result, ScrubReport, Scrubber, StorageError};
 use bytes::{BufMut, Bytes, BytesMut};
-use parking_lot::{Mutex, MutexGuard, RwLock};
+use parking_lot::{FairMutex, Mutex, MutexGuard, RwLock};
 use quorate_core::{
     Alarm, AuthState, Change, ClusterVersions, Delta, GroupId, KeyMeta, KeyRange, Lease, LeaseId, MemberAttributes,
     MemberId, Record, Rejection, Rev, Revision, View,
@@ -190,7 +190,8 @@ pub struct Store {
     pub(crate) config: StoreConfig,
     pub(crate) generation: RwLock<Arc<Generation>>,
     pub(crate) newest: Mutex<WriterState>,
-    pub(crate) persistence: Mutex<Persistence>,
+    /// Fair, because a thread that takes step after step would otherwise keep write-back out.
+    pub(crate) persistence: FairMutex<Persistence>,
     /// The checkpoint lag in records, as of the last maintenance step that changed it.
     pub(crate) lag_records: AtomicU64,
     /// The further lag that only a compaction can end.

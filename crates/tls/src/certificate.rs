@@ -54,12 +54,12 @@ impl Certificate {
 
     /// Whether the certificate is valid for a host name or IP address. As in Go, a wildcard matches one label.
     pub fn is_for(&self, host: &str) -> bool {
-        let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
+        let host = host.strip_circumfix('[', ']').unwrap_or(host);
         if let Ok(address) = host.parse::<IpAddr>() {
             return self.addresses.contains(&address);
         }
         let host = host.trim_end_matches('.');
-        self.dns_names.iter().any(|name| matches(name.strip_suffix('.').unwrap_or(name), host))
+        self.dns_names.iter().any(|name| matches(name.trim_suffix('.'), host))
     }
 }
 

@@ -156,7 +156,7 @@ impl std::fmt::Debug for Client {
 }
 
 fn server_name(host: &str) -> Result<ServerName<'static>, String> {
-    let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
+    let host = host.strip_circumfix('[', ']').unwrap_or(host);
     ServerName::try_from(host.to_owned()).map_err(|_| format!("{host:?} is not a valid TLS server name"))
 }
 

@@ -76,7 +76,7 @@ impl Disk for OsDisk {
             return Ok(());
         }
         // Create and sync each level from the top down, so that a power loss cannot drop the tree.
-        let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let parent = dir.parent().filter(|parent| !parent.is_empty()).unwrap_or(Path::new("."));
         self.create_dir_all(parent)?;
         // The directory will hold user data and password hashes.
         match std::fs::DirBuilder::new().mode(0o700).create(dir) {

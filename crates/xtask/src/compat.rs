@@ -131,11 +131,7 @@ impl Baseline {
     /// Copies compiled dependencies from the current build.
     fn reuse_dependencies(&self) -> Result<()> {
         let lock_file = std::fs::read_to_string(self.source.join("Cargo.lock"))?;
-        let current = target_dir().join("debug");
-        if current.join("deps").is_dir() {
-            dependency_cache::copy(&lock_file, &current, &self.target().join("debug"))?;
-        }
-        Ok(())
+        dependency_cache::copy(&lock_file, &target_dir().join("debug"), &self.target().join("debug"))
     }
 
     fn cargo(&self) -> Command {

@@ -6,12 +6,9 @@ use std::process::Command;
 
 use anyhow::Result;
 
-use crate::cargo::{target_dir, workspace_root};
+use crate::cargo::{cargo, target_dir, workspace_root};
+use crate::files;
 use crate::step::exec;
-use crate::{files, tools};
-
-/// A version for which conda-forge has both targets.
-const RUST_VERSION: &str = "1.96.0";
 
 /// Stands in for the C compiler and for Windows' archiver in build scripts. It writes empty files, which a type check
 /// never reads. Questions about the compiler go to the host's.
@@ -35,15 +32,13 @@ pub fn windows() -> Result<()> {
 }
 
 fn check(target: &str, package: &str) -> Result<()> {
-    let toolchain = tools::fetch_cross_toolchain(RUST_VERSION, target)?;
+    exec(Command::new("rustup").current_dir(workspace_root()).args(["target", "add", target]))?;
     let build = target_dir().join("cross");
     let compiler = build.join("no-compiler");
     files::write(&compiler, NO_COMPILER, 0o755)?;
-    let mut check = Command::new(toolchain.join("cargo"));
-    check.current_dir(workspace_root()).args(["check", "--locked", "--package", package, "--target", target]);
-    check.env("RUSTC", toolchain.join("rustc")).env("CARGO_TARGET_DIR", &build).env("CARGO_INCREMENTAL", "0");
-    // conda's toolchain would link build scripts with a compiler that is only in its own environment.
-    check.args(["--config", r#"target.'cfg(target_os = "linux")'.linker = "cc""#]);
+    let mut check = cargo();
+    check.args(["check", "--locked", "--package", package, "--target", target]);
+    check.env("CARGO_TARGET_DIR", &build).env("CARGO_INCREMENTAL", "0");
     check.env("AR_x86_64_pc_windows_msvc", &compiler);
     exec(check.env("TARGET_CC", &compiler).env("TARGET_CXX", &compiler).env("SDKROOT", &build))
 }

@@ -45,7 +45,7 @@ pub fn build(tree: &Path, is_dev: bool, variant: Variant) -> Result<PathBuf> {
     let debug = target_dir().join("debug");
     let target = if is_dev { target_dir() } else { target_dir().join("sim") };
     let directory = target.join("debug");
-    if !is_dev && debug.is_dir() {
+    if !is_dev {
         dependency_cache::copy(&std::fs::read_to_string(tree.join("Cargo.lock"))?, &debug, &directory)?;
     }
     let mut command = cargo();

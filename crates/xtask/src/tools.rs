@@ -142,13 +142,6 @@ pub fn fetch_conda_program(package: &str, program: &str) -> Result<PathBuf> {
     Ok(directory(program).join("bin").join(program))
 }
 
-/// Installs a Rust toolchain that has the standard library of `target`, and returns its `bin` directory.
-pub fn fetch_cross_toolchain(version: &str, target: &str) -> Result<PathBuf> {
-    let packages = [format!("rust={version}"), format!("rust-std-{target}={version}")];
-    fetch_conda(target, &packages.each_ref().map(|package| (package.as_str(), "cargo")))?;
-    Ok(directory(target).join("bin"))
-}
-
 /// Installs pytest and the Python linters into a virtual environment, and returns its `bin` directory.
 pub fn fetch_venv() -> Result<PathBuf> {
     let bin = directory("venv/bin");

@@ -52,7 +52,7 @@ use crate::cluster::{Cluster, ClusterSpec};
 use crate::engines::Engines;
 
 /// Limits an episode so that its history fits in memory.
-const EPISODE_MAX: Duration = Duration::from_secs(20 * 60);
+const EPISODE_MAX: Duration = Duration::from_mins(20);
 /// The one-way delay between the members of a distant cluster, outside of faults.
 const DISTANT_PEER_DELAY: Duration = Duration::from_millis(10);
 /// At their default sizes the caches and the WAL keep growing for a whole episode, which would mimic or mask a leak.

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::fault::Fault;
 use crate::engines::Engines;
 
 /// Plans at least this long may include long pauses and leak checks.
-const LONG: Duration = Duration::from_secs(12 * 60);
+const LONG: Duration = Duration::from_mins(12);
 
 /// The target of a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -125,7 +125,7 @@ impl<'a> Published<'a> {
     }
 
     fn servers(self) -> impl Iterator<Item = String> {
-        let list = self.0.lines().find_map(|line| line.strip_prefix(MEASURED_WITH)?.strip_suffix('.'));
+        let list = self.0.lines().find_map(|line| line.strip_circumfix(MEASURED_WITH, '.'));
         list.into_iter().flat_map(|list| list.split("; ")).map(str::to_owned)
     }
 }

@@ -9,7 +9,7 @@ use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
 use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
 use rand::rngs::SmallRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use tokio::task::JoinSet;
 use tonic::Status;
 

@@ -1,6 +1,5 @@
 //! What an operator sees during an incident: the first finding of `check health`, and when another member leads.
 
-use std::convert::Infallible;
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
@@ -36,7 +35,7 @@ impl Witness {
     }
 
     /// Observes until it is dropped.
-    pub(super) async fn observe(&mut self) -> Infallible {
+    pub(super) async fn observe(&mut self) -> ! {
         let leadership = OptionFuture::from(self.leadership.as_mut().map(Leadership::wait_for_change));
         let health = OptionFuture::from(self.health.as_mut().map(Health::keep_checking));
         tokio::join!(leadership, health);

@@ -1,6 +1,6 @@
 //! The table of greedy clients. Anything new that a client can make a member hold needs a row here.
 
-use rand::RngCore;
+use rand::Rng;
 
 use super::call::{Call, Field, Value};
 use super::site::{Entrance, LARGE_PREFIX, LEASE, LOCK, PASSWORD, Protocol, ROLE, SMALL_BYTES, SMALL_KEY, USER};

@@ -1,5 +1,6 @@
 //! The command's preview, its limits and its mistakes.
 
+use std::assert_matches;
 use std::io::Read as _;
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
@@ -141,7 +142,7 @@ async fn an_atomic_revert_writes_every_key_or_none() {
     let plan = preview().await;
     cli.run("put account/b 90");
     cli.run("put account/c 10");
-    assert!(matches!(plan.apply_atomically().await, Err(Error::Changed(key)) if key == "account/b"));
+    assert_matches!(plan.apply_atomically().await, Err(Error::Changed(key)) if key == "account/b");
     assert_eq!(balances(), "0\n90\n10\n");
 
     let plan = preview().await;
@@ -295,6 +296,6 @@ async fn a_plan_writes_once_and_never_into_a_later_keyspace_of_the_same_name() {
 
     cli.run("keyspace delete a --yes");
     cli.run("keyspace create a");
-    assert!(matches!(plan.apply().await, Err(Error::Replaced)));
+    assert_matches!(plan.apply().await, Err(Error::Replaced));
     assert_eq!(cli.run("--keyspace a ls"), "");
 }

@@ -5,6 +5,7 @@ use quorate_backup::{Archiver, BackupOptions};
 use quorate_client::store::{DeleteOptions, Store as _};
 use quorate_node::{Node, NodeOptions};
 use quorate_tests::tools::scratch_dir;
+use std::assert_matches;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_embedded_node_reads_its_own_backup() {
@@ -40,7 +41,7 @@ async fn an_embedded_node_checks_its_quota_first() {
     let revision = super::fill(&db, 4, &[7; 55_000]).await;
     db.delete_with("k/", DeleteOptions::new().prefix()).await.unwrap();
     let plan = Revert::prefixes(["k/"], Point::Revision(revision)).preview(&db).await.unwrap();
-    assert!(matches!(plan.apply().await, Err(Error::NoRoom { .. })));
+    assert_matches!(plan.apply().await, Err(Error::NoRoom { .. }));
     assert_eq!(db.get("k/0000").await.unwrap(), None);
     node.shutdown().await;
 }

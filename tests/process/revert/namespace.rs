@@ -1,5 +1,6 @@
 //! A Kubernetes namespace of stored objects. `kube_revert` has the real controllers.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use quorate_admin::revert::{Error, Point, Revert};
@@ -46,7 +47,7 @@ async fn a_namespace_returns_without_a_point_and_with_its_node_port_reserved() {
 
     let plan = Revert::kubernetes_namespace("/registry", "shop", Point::BeforeDeletion).preview(&db).await.unwrap();
     put(&db, PORTS, ports("Ag==")).await;
-    assert!(matches!(plan.apply().await, Err(Error::Changed(key)) if key.ends_with(PORTS.as_bytes())));
+    assert_matches!(plan.apply().await, Err(Error::Changed(key)) if key.ends_with(PORTS.as_bytes()));
     assert_eq!(get(&db, "namespaces/shop").await, None);
 
     let said = cli.run(revert);

@@ -28,7 +28,7 @@ use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
 use quorate_tests::client::{Client, bytes, prefix_end, revision};
 use quorate_tests::cluster::{Cluster, ClusterSpec};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};

@@ -22,7 +22,7 @@ use quorate_tests::engines::Engines;
 use quorate_tests::history::{History, Op, Outcome, seen};
 use quorate_tests::tools::{Etcdctl, skip};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::task::JoinHandle;
 
 use crate::compression::{self, ENABLED, wait_for_log};

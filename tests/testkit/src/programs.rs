@@ -8,9 +8,9 @@ use anyhow::{Context, Result};
 /// The build directory that the running test or program was built into.
 pub fn target_dir() -> PathBuf {
     let program = std::env::current_exe().unwrap_or_default();
-    // target/<profile>/deps/<test>, target/<profile>/<program>
-    let is_test = program.parent().is_some_and(|parent| parent.ends_with("deps"));
-    program.ancestors().nth(if is_test { 3 } else { 2 }).unwrap_or(Path::new("target")).to_owned()
+    // target/<profile>/build/<package>/<hash>/out/<test>, target/<profile>/<program>
+    let is_test = program.parent().is_some_and(|parent| parent.ends_with("out"));
+    program.ancestors().nth(if is_test { 6 } else { 2 }).unwrap_or(Path::new("target")).to_owned()
 }
 
 /// Creates a temporary directory under `target`, so that it is on a real disk and not on tmpfs.

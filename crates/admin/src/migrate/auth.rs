@@ -1,7 +1,6 @@
 //! Copies users and roles to an empty target, and reports later differences. The API offers no way to watch them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -157,7 +156,7 @@ impl AuthComparison {
     }
 
     /// Warns whenever the differences change.
-    pub async fn report_changes(&self) -> Result<Infallible> {
+    pub async fn report_changes(&self) -> Result<!> {
         let retries = Retries::new(&self.target.reporter);
         let mut reported = Vec::new();
         loop {

@@ -3,7 +3,6 @@
 //! The one process that writes holds [`LOCK`]. `migrate --cutover` grants [`REQUEST`], and the lock holder responds by
 //! granting [`DONE`] or by revoking the request.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use quorate_proto::migration::{HOLD, HOLD_TTL_SECONDS, LEASES_IN_USE, LOCK};
@@ -62,7 +61,7 @@ pub async fn lock(target: &Cluster) -> Result<()> {
 }
 
 /// Keeps the lock. If it expires during an outage, takes it again unless another process has.
-pub async fn hold_lock(target: &Cluster) -> Result<Infallible> {
+pub async fn hold_lock(target: &Cluster) -> Result<!> {
     let retries = Retries::new(&target.reporter);
     loop {
         sleep(RENEW_INTERVAL).await;
@@ -80,7 +79,7 @@ pub async fn grant_hold(target: &Cluster) -> Result<()> {
 }
 
 /// Grants the hold whenever it is missing from a verified target. A write that is too large for its guards ends it too.
-pub async fn keep_hold(migration: &Migration) -> Result<Infallible> {
+pub async fn keep_hold(migration: &Migration) -> Result<!> {
     let target = &migration.target;
     let retries = Retries::new(&target.reporter);
     loop {

@@ -1,7 +1,6 @@
 //! Follows the source: receives and replays its watch events, mirrors its leases and compactions, and reports the lag.
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::time::Duration;
 
 use quorate_client::{Batch, Error as ClientError, Event, Watch, WatchOptions};
@@ -21,7 +20,7 @@ const TICK: Duration = Duration::from_secs(1);
 const LAG_SAMPLES_MAX: usize = 3600;
 
 /// Puts every revision of the source into the spool, once that has started.
-pub async fn receive(source: &Cluster, spool: &Spool) -> Result<Infallible> {
+pub async fn receive(source: &Cluster, spool: &Spool) -> Result<!> {
     let mut assembler = Assembler { next: spool.started().await, events: Vec::new() };
     let mut watch = open_watch(source, assembler.next).await?;
     loop {
@@ -49,7 +48,7 @@ async fn open_watch(source: &Cluster, start_revision: i64) -> Result<Watch> {
 }
 
 /// Replays every revision after the target's.
-pub async fn replay(migration: &Migration, spool: &Spool) -> Result<Infallible> {
+pub async fn replay(migration: &Migration, spool: &Spool) -> Result<!> {
     spool.start_after(migration.applied.get());
     let mut replayer = Replayer::new(migration);
     loop {
@@ -92,7 +91,7 @@ impl Assembler {
 }
 
 /// Mirrors what the watch does not report: leases without keys, and compactions.
-pub async fn mirror_leases_and_compactions(migration: &Migration) -> Result<Infallible> {
+pub async fn mirror_leases_and_compactions(migration: &Migration) -> Result<!> {
     let retries = Retries::new(&migration.target.reporter);
     let mut compacted = 1;
     loop {
@@ -118,7 +117,7 @@ pub async fn compact_target(Migration { target, .. }: &Migration, revision: i64)
 }
 
 /// Reports the lag once a second, unless nothing has changed.
-pub async fn report_lag(migration: &Migration) -> Result<Infallible> {
+pub async fn report_lag(migration: &Migration) -> Result<!> {
     let retries = Retries::new(&migration.target.reporter);
     let mut samples: VecDeque<(i64, Instant)> = VecDeque::new();
     let mut reported = String::new();
@@ -149,6 +148,7 @@ pub async fn report_lag(migration: &Migration) -> Result<Infallible> {
 #[cfg(test)]
 mod tests {
     use quorate_client::{EventKind, KeyValue};
+    use std::assert_matches;
 
     use super::*;
 
@@ -167,6 +167,6 @@ mod tests {
         assert_eq!(push(&mut assembler, &[5, 6, 6], 5).unwrap(), [(5, 1)]);
         assert_eq!(push(&mut assembler, &[6], 5).unwrap(), []);
         assert_eq!(push(&mut assembler, &[6, 7], 7).unwrap(), [(6, 4), (7, 1)]);
-        assert!(matches!(push(&mut assembler, &[9], 9), Err(Error::Gap { missing: 8 })));
+        assert_matches!(push(&mut assembler, &[9], 9), Err(Error::Gap { missing: 8 }));
     }
 }

@@ -5,7 +5,6 @@
 //! members of earlier versions.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::time::Duration;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
@@ -64,7 +63,7 @@ impl Leases {
         self.due.lock().remove(&id);
     }
 
-    pub async fn keep_alive(&self) -> Result<Infallible> {
+    pub async fn keep_alive(&self) -> Result<!> {
         let retries = Retries::new(&self.target.reporter);
         loop {
             retries.tolerate(self.renew_due(Some(Instant::now())).await)?;

@@ -36,7 +36,6 @@ mod target;
 mod txn;
 mod verify;
 
-use std::convert::Infallible;
 use std::path::Path;
 use std::pin::pin;
 use std::sync::Arc;
@@ -145,7 +144,7 @@ impl Migrator {
     /// # Errors
     /// The source or the disk fails, or the target would need credentials that its options lack. `path` is unchanged.
     pub async fn save_snapshot(&self, path: &Path, keyring: Option<&Keyring>) -> Result<(), Error> {
-        let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+        let directory = path.parent().filter(|parent| !parent.is_empty());
         let file = tempfile::NamedTempFile::new_in(directory.unwrap_or(Path::new(".")))?;
         let progress = self.reporter.progress("saving", Unit::Bytes);
         let snapshot = SnapshotFile::download(&self.source(), file.as_file().try_clone()?, keyring, &*progress).await?;
@@ -349,7 +348,7 @@ impl Presence {
 }
 
 /// Keeps the target up to date and verified until something fails.
-async fn follow(migration: &Migration, auth: &AuthComparison, spool: &Spool) -> Result<Infallible> {
+async fn follow(migration: &Migration, auth: &AuthComparison, spool: &Spool) -> Result<!> {
     tokio::select! {
         never = follow::replay(migration, spool) => never,
         never = control::keep_hold(migration) => never,

@@ -5,7 +5,6 @@
 //! revision on both sides, so compactions do not interrupt a long pass.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -29,7 +28,7 @@ const PASS_INTERVAL: Duration = Duration::from_millis(200);
 const READS_MAX: usize = 64;
 
 /// Advances [`Migration::verified`], and fails at the first difference.
-pub async fn verify(migration: &Migration) -> Result<Infallible> {
+pub async fn verify(migration: &Migration) -> Result<!> {
     let retries = Retries::new(&migration.target.reporter);
     loop {
         let revision = migration.applied.get();

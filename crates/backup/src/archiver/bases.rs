@@ -12,7 +12,6 @@ use crate::format::{Base, FrameWriter, Home, TimelineId, encode_records, entry_t
 use crate::{Upload, thinning};
 use quorate_endpoint::Backoff;
 use quorate_node::archive::{ArchiveSource, BaseExport};
-use std::convert::Infallible;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -53,7 +52,7 @@ impl Retries {
 }
 
 /// Checks the timeline periodically, whenever `runs` announces it, and once the log has grown long.
-pub(super) async fn run(context: &Context, mut runs: watch::Receiver<Option<TimelineId>>) -> Infallible {
+pub(super) async fn run(context: &Context, mut runs: watch::Receiver<Option<TimelineId>>) -> ! {
     let mut backoff = Retries::default();
     loop {
         let timeline = *runs.borrow_and_update();

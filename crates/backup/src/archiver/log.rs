@@ -17,7 +17,6 @@ use bytes::Bytes;
 use quorate_core::Revision;
 use quorate_node::KeyspaceSettings;
 use quorate_node::archive::{ArchiveSource, CommittedEntry};
-use std::convert::Infallible;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval, timeout};
@@ -64,7 +63,7 @@ impl<'a> LogWriter<'a> {
         Self { context, tail: None, uploads_since_head: None, started, placement: None }
     }
 
-    pub(super) async fn run(&mut self) -> Infallible {
+    pub(super) async fn run(&mut self) -> ! {
         let mut ticks = interval(UPLOAD_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {

@@ -36,7 +36,6 @@ use poll::{POLL_INTERVAL, until};
 use quorate_node::Node;
 use quorate_node::archive::ArchiveReader;
 use quorate_node::env::bulkhead;
-use std::convert::Infallible;
 use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
@@ -215,7 +214,7 @@ fn log_flush(outcome: std::result::Result<std::result::Result<(), impl Display>,
 }
 
 /// Runs beside the uploads, so that the lag grows while one hangs.
-async fn track_lag(context: &Context) -> Infallible {
+async fn track_lag(context: &Context) -> ! {
     loop {
         context.status.applied(context.source.next_index());
         let BackupStatus { lag, last_gap, error, .. } = context.status.get();
@@ -226,7 +225,7 @@ async fn track_lag(context: &Context) -> Infallible {
 }
 
 /// Releases the entries that the leader has archived.
-async fn follow(context: &Context) -> Infallible {
+async fn follow(context: &Context) -> ! {
     loop {
         sleep(FOLLOW_INTERVAL).await;
         if context.source.delays_purging() {

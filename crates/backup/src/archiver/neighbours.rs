@@ -10,7 +10,6 @@ use crate::format::{Cause, TimelineId};
 use crate::shared::newest_catalog_version;
 use crate::times::SKEW_MS;
 use quorate_core::GroupId;
-use std::convert::Infallible;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -30,7 +29,7 @@ enum Relation {
 }
 
 /// Searches the archive whenever `runs` announces a timeline. Runs on the leader.
-pub(super) async fn run(context: &Context, mut runs: watch::Receiver<Option<TimelineId>>) -> Infallible {
+pub(super) async fn run(context: &Context, mut runs: watch::Receiver<Option<TimelineId>>) -> ! {
     let mut searched = None;
     let mut found = Vec::new();
     loop {

@@ -11,7 +11,6 @@ use crate::catalog::{Catalog, list};
 use crate::error::Result;
 use crate::format::{Base, Home, Name, Record, SharedBase, TimelineId};
 use crate::{placement, record};
-use std::convert::Infallible;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -20,7 +19,7 @@ use tokio::time::sleep;
 /// How soon a new leader checks, so that frequent elections cannot put the renewal off.
 const FIRST_DELAY_MAX: Duration = Duration::from_mins(1);
 
-pub(super) async fn run(context: &Context, runs: watch::Receiver<Option<TimelineId>>) -> Infallible {
+pub(super) async fn run(context: &Context, runs: watch::Receiver<Option<TimelineId>>) -> ! {
     let mut backoff = Retries::default();
     let mut delay = check_interval(context).min(FIRST_DELAY_MAX);
     loop {

@@ -186,6 +186,7 @@ impl FrameReader {
 mod tests {
     use super::*;
     use quorate_crypto::MasterKey;
+    use std::assert_matches;
 
     fn keyring(byte: u8) -> Keyring {
         Keyring::new(MasterKey::parse(format!("{byte:02x}").repeat(32).as_bytes()).unwrap())
@@ -245,7 +246,7 @@ mod tests {
     fn a_wrong_or_missing_key_is_not_corruption() {
         let object = object(Some(&keyring(1)));
         for keyring in [None, Some(keyring(2))] {
-            assert!(matches!(read("name", keyring.as_ref(), &object), Err(BackupError::Unreadable { .. })));
+            assert_matches!(read("name", keyring.as_ref(), &object), Err(BackupError::Unreadable { .. }));
         }
     }
 }

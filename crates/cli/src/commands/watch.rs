@@ -456,6 +456,7 @@ fn cancel_reason(response: &WatchResponse) -> &str {
 #[cfg(test)]
 mod tests {
     use expect_test::{Expect, expect};
+    use std::assert_matches;
 
     use super::*;
 
@@ -562,7 +563,7 @@ mod tests {
     #[test]
     fn keys_may_hold_any_bytes() {
         let line = parse_line(b"watch \xff", &EnvironmentRange::default()).unwrap();
-        assert!(matches!(line, Line::Watch { request, .. } if request.key[..] == [0xff]));
+        assert_matches!(line, Line::Watch { request, .. } if request.key[..] == [0xff]);
     }
 
     #[test]

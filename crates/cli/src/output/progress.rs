@@ -1,6 +1,5 @@
 //! Progress bars for long-running commands. They are drawn on standard error, and only if it is a terminal.
 
-use std::convert::Infallible;
 use std::fmt::Write;
 use std::time::Duration;
 
@@ -119,7 +118,7 @@ pub async fn with_progress<T>(label: &str, member: &Client, task: Task, work: im
     result
 }
 
-async fn poll(progress: &Progress, label: &str, member: &Client, task: Task) -> Infallible {
+async fn poll(progress: &Progress, label: &str, member: &Client, task: Task) -> ! {
     let member = member.with_timeout(POLL_INTERVAL);
     let unit = match task {
         Task::Defragmentation => Unit::Bytes,

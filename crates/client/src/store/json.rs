@@ -25,7 +25,7 @@ pub(super) fn decode<T: DeserializeOwned>(key: &[u8], value: &[u8]) -> Result<T,
 }
 
 fn without_bom(value: &[u8]) -> &[u8] {
-    value.strip_prefix(UTF8_BOM).unwrap_or(value)
+    value.trim_prefix(UTF8_BOM)
 }
 
 pub(super) fn encode<T: Serialize + ?Sized>(key: &[u8], value: &T) -> Result<Vec<u8>, Error> {

@@ -5,7 +5,6 @@
 //! connection, because nothing shows whether the server then has the same database.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::fmt;
 use std::time::Duration;
 
@@ -245,7 +244,7 @@ impl Follower {
         }
     }
 
-    async fn follow(&self, mut events: Watch) -> Result<Infallible, Error> {
+    async fn follow(&self, mut events: Watch) -> Result<!, Error> {
         loop {
             let Err(error) = self.apply_events(events).await;
             tracing::debug!(%error, "a mirror's watch has ended; listing its prefix again");
@@ -270,7 +269,7 @@ impl Follower {
         }
     }
 
-    async fn apply_events(&self, mut watch: Watch) -> Result<Infallible, Error> {
+    async fn apply_events(&self, mut watch: Watch) -> Result<!, Error> {
         let listed_revision = self.state.borrow().revision;
         let mut pending = Vec::new();
         loop {

@@ -1,5 +1,6 @@
 //! Authentication and token renewal against a real server.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use crate::common::{Cluster, LONG_TTL_SECONDS, options};
@@ -52,7 +53,7 @@ async fn a_client_with_a_user_logs_in_automatically() {
     assert_eq!(error.to_string(), "etcdserver: user name is empty");
 
     let wrong = Client::connect(cluster.urls(), options().user("app", "wrong")).await.unwrap_err();
-    assert!(matches!(wrong, Error::Rejected { code: Code::InvalidArgument, .. }), "{wrong:?}");
+    assert_matches!(wrong, Error::Rejected { code: Code::InvalidArgument, .. });
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,5 +1,6 @@
 //! Load balancing, retries, deadlines and error reporting against real servers.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
@@ -68,7 +69,7 @@ async fn a_cluster_without_a_leader_reports_writes_as_unavailable() {
         accept_if(impatient.kv().put(put("a", "2")).await.unwrap_err(), |error| !error.is_unknown_outcome())
     })
     .await;
-    assert!(matches!(error, Error::Unavailable { .. }), "{error:?}");
+    assert_matches!(error, Error::Unavailable { .. });
     let stale = client.kv().range(RangeRequest { serializable: true, ..range("a") }).await.unwrap();
     assert_eq!(stale.kvs[0].value, "1");
     // A transaction with only conditions, such as a lock check, must not be served from stale state.

@@ -1,5 +1,6 @@
 //! Connection handling against in-memory servers, on a paused clock.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
@@ -157,7 +158,7 @@ async fn a_reconnect_also_waits_for_settings_and_leaks_no_connection() {
     let (client, counts) = client(&["restarting"]).await;
     put(&client).await.unwrap();
     for result in join_all((0..8).map(|_| put(&client))).await {
-        assert!(matches!(result, Err(Error::Unavailable { .. })), "{result:?}");
+        assert_matches!(result, Err(Error::Unavailable { .. }));
     }
     sleep(Duration::from_secs(3)).await;
     assert_eq!(counts.closed.load(Relaxed), counts.dialed.load(Relaxed));
@@ -192,7 +193,7 @@ async fn calls_without_a_server_are_unavailable_at_their_deadline() {
             true => put(&client).await.unwrap_err(),
             false => client.get(KEY, None).await.unwrap_err(),
         };
-        assert!(matches!(error, Error::Unavailable { code: Code::Unavailable, .. }), "{error:?}");
+        assert_matches!(error, Error::Unavailable { code: Code::Unavailable, .. });
         assert!(started.elapsed() < Duration::from_millis(500), "{:?}", started.elapsed());
     }
 }

@@ -4,6 +4,7 @@ use crate::common::Cluster;
 use quorate_client::{
     AlarmType, Client, Compare, DeleteOptions, GetOptions, GetResponse, Is, Op, OpResponse, PutOptions, SortBy, Txn,
 };
+use std::assert_matches;
 
 /// Formats the keys and values as `k=v`.
 fn text(response: &GetResponse) -> String {
@@ -159,7 +160,7 @@ async fn transactions_nest_64_deep() {
         let OpResponse::Txn(inner) = response.responses.remove(0) else { panic!("expected a nested response") };
         response = inner;
     }
-    assert!(matches!(&response.responses[1], OpResponse::Get(read) if text(read) == "deep=v"));
+    assert_matches!(&response.responses[1], OpResponse::Get(read) if text(read) == "deep=v");
     let error = client.txn(nested(130)).await.unwrap_err();
     assert!(error.to_string().contains("too many operations"), "{error}");
 }

@@ -1,5 +1,6 @@
 //! Leases against real servers.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use crate::common::{Cluster, LONG_TTL_SECONDS, SHORT_TTL_SECONDS};
@@ -41,7 +42,7 @@ async fn a_revoked_lease_is_reported_as_lost() {
     let mut alive = client.lease_keep_alive(lease.id).await.unwrap();
     client.lease_revoke(lease.id).await.unwrap();
     let error = timeout(WAIT_TIMEOUT, alive.lost()).await.unwrap();
-    assert!(matches!(error, Error::LeaseLost { id, .. } if id == lease.id), "{error:?}");
+    assert_matches!(error, Error::LeaseLost { id, .. } if id == lease.id);
     assert!(!alive.is_alive());
     assert!(client.lease_keep_alive(lease.id).await.unwrap_err().is_lease_lost());
 }

@@ -1,5 +1,6 @@
 //! Mirrors through the failures of a real server.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use crate::common::Cluster;
@@ -17,7 +18,7 @@ async fn a_mirror_never_mixes_a_recreated_database_with_the_old_one() {
     let impatient = cluster.client_with(crate::common::options().timeout(Duration::from_secs(5))).await;
     let impatient = impatient.mirror("m/").await.unwrap();
     cluster.kill(0);
-    assert!(matches!(impatient.sync().await, Err(Error::Unavailable { .. })));
+    assert_matches!(impatient.sync().await, Err(Error::Unavailable { .. }));
     assert_eq!(impatient.len(), 3);
 
     // It gets the same cluster ID, and passes the revision of the old one.

@@ -1,5 +1,6 @@
 //! Watches against real servers: no gaps or duplicates, whatever happens to the stream.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use crate::common::{Cluster, NEVER, options};
@@ -94,7 +95,7 @@ async fn an_invalid_watch_is_rejected_without_affecting_others() {
     let client = cluster.client().await;
     let mut before = client.watch("a", None).await.unwrap();
     let error = client.watch("b", WatchOptions::new().range_end("a")).await.unwrap_err();
-    assert!(matches!(error, Error::WatchCanceled { .. }), "{error:?}");
+    assert_matches!(error, Error::WatchCanceled { .. });
     let mut after = client.watch("a", None).await.unwrap();
     client.put("a", "", None).await.unwrap();
     assert_eq!(read(&mut before, 1).await, ["2 a put"]);

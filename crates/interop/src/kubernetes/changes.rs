@@ -26,7 +26,7 @@ fn compare(path: &str, before: Option<&Node>, after: Option<&Node>, lines: &mut 
     if lines.len() > CHANGES_MAX || before == after {
         return;
     }
-    let shown_path = path.strip_prefix('.').unwrap_or(path);
+    let shown_path = path.trim_prefix('.');
     match (before, after) {
         _ if path == MANAGED_FIELDS => lines.push(format!("{shown_path}: (changed)")),
         (Some(Node::Map(before)), Some(Node::Map(after))) => {

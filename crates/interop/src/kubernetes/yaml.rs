@@ -87,7 +87,7 @@ fn new_line(indent: usize, out: &mut String) -> Result<(), Full> {
 
 /// Whether the text has several lines and reads back unchanged from a `|` block without further indicators.
 fn fits_block_scalar(text: &str) -> bool {
-    let body = text.strip_suffix('\n').unwrap_or(text);
+    let body = text.trim_suffix('\n');
     body.contains('\n')
         && body.trim() == body
         && body.chars().all(|character| matches!(character, '\n' | '\t') || is_visible(character))

@@ -39,7 +39,7 @@ async fn draw(db: &Db, name: &str) -> Result<u64, Error> {
     db.transact(async |tx| {
         let ticket = tx.get_json("last-ticket").await?.unwrap_or(0) + 1;
         tx.put_json("last-ticket", &ticket)?;
-        let record: [u8; 8192] = rand10::random();
+        let record: [u8; 8192] = rand::random();
         tx.put(format!("recent/{}", ticket % 100), [name.as_bytes(), &record].concat());
         Ok(ticket)
     })

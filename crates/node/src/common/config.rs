@@ -348,7 +348,7 @@ impl Default for Config {
             compact_hash_check_interval: Duration::from_secs(60),
             self_rebuild: true,
             scrub_bytes_per_second: 2 << 20,
-            scrub_interval: Duration::from_secs(24 * 3600),
+            scrub_interval: Duration::from_hours(24),
             version_check_interval: Duration::from_secs(5),
             unsafe_no_fsync: false,
             fsync_observer: None,
@@ -362,6 +362,7 @@ impl Default for Config {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::assert_matches;
 
     #[tokio::test]
     async fn limits_that_would_hang_or_panic_are_rejected_before_anything_is_written() {
@@ -374,7 +375,7 @@ mod tests {
             (Config { inflight_bytes_max: 1, ..base.clone() }, "--max-proposal-bytes"),
         ] {
             let error = crate::api::Node::start(config).await.err();
-            assert!(matches!(&error, Some(Error::InvalidConfig(text)) if text.contains(name)), "{name}: {error:?}");
+            assert_matches!(&error, Some(Error::InvalidConfig(text)) if text.contains(name), "{name}: {error:?}");
             assert!(!base.data_dir.exists());
         }
     }

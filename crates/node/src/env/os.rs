@@ -5,7 +5,6 @@
 use super::peer_tls::{self, PeerTls, TlsServer};
 use super::{Accepted, BoxFuture, ByteStream, Env, Listener};
 use crate::common::urls;
-use fs4::fs_std::FileExt;
 use parking_lot::Mutex;
 use quorate_endpoint::{Endpoint, Patience, socket_path};
 use quorate_wal::{Disk, OsDisk};
@@ -149,7 +148,7 @@ impl Default for OsEnv {
 }
 
 pub(super) fn random_u64() -> u64 {
-    rand10::random()
+    rand::random()
 }
 
 pub(super) fn remove_dir(dir: &Path) -> io::Result<()> {
@@ -176,7 +175,8 @@ impl Env for OsEnv {
 
     fn lock_dir(&self, dir: &Path) -> io::Result<Box<dyn Send + Sync>> {
         let file = OpenOptions::new().create(true).truncate(false).write(true).mode(0o600).open(dir.join("LOCK"))?;
-        if file.try_lock_exclusive()? { Ok(Box::new(file)) } else { Err(io::ErrorKind::WouldBlock.into()) }
+        file.try_lock()?;
+        Ok(Box::new(file))
     }
 
     fn is_same_mount(&self, dir: &Path, other: &Path) -> bool {

@@ -124,6 +124,7 @@ pub(crate) fn allows_zone(record: &KeyspaceRecord, zone: &str) -> bool {
 mod tests {
     use super::*;
     use quorate_proto::quorate_v1::ZoneList;
+    use std::assert_matches;
 
     fn settings(change: impl FnOnce(&mut KeyspaceSettings)) -> KeyspaceSettings {
         let mut settings = KeyspaceSettings::default();
@@ -180,7 +181,7 @@ mod tests {
             settings(|it| it.retention_seconds = Some(u64::MAX)),
             settings(|it| (it.retention_seconds, it.retention_revisions) = (Some(1), Some(1))),
         ] {
-            assert!(matches!(merge(&defaults(3), update.clone()), Err(KeyspaceError::Invalid(_))), "{update:?}");
+            assert_matches!(merge(&defaults(3), update.clone()), Err(KeyspaceError::Invalid(_)), "{update:?}");
         }
     }
 }

@@ -348,6 +348,7 @@ mod tests {
     use quorate_core::{Change, Delta, GroupId, LeaseId, Record, Revision, SortOrder};
     use quorate_storage::engine::MemoryEngine;
     use quorate_storage::{Applied, Store, StoreConfig};
+    use std::assert_matches;
 
     /// A store with the keys `0000` to `9999`, which were written in another order.
     fn store() -> Store {
@@ -388,7 +389,7 @@ mod tests {
         let all = RangeRequest::new(KeyRange::From { start: "0".into() });
         let small = Budget::new(None).with_cap(Use::Reading, 5000 * size_of::<KeyValue>());
         let result = range(&view, &all, &small, &Share::new(1), None).await;
-        assert!(matches!(result, Err(Error::AnswerTooLarge { .. } | Error::TooManyAnswerBytes)));
+        assert_matches!(result, Err(Error::AnswerTooLarge { .. } | Error::TooManyAnswerBytes));
         assert_eq!(small.used(Use::Reading), 0);
     }
 

@@ -410,6 +410,7 @@ mod tests {
     use futures::FutureExt;
     use futures::future::{join, join_all};
     use quorate_core::{Caller, Command, MemberId, Op, Put, Txn};
+    use std::assert_matches;
 
     fn put(value: Vec<u8>) -> Put {
         Put { key: "key".into(), value: value.into(), ..Put::default() }
@@ -484,13 +485,10 @@ mod tests {
         let (roles, mut role) = watch::channel(role);
         let (_silent, response) = oneshot::channel();
         roles.send_modify(|role| role.term = Term::new(2));
-        assert!(matches!(
-            response_in_term(Term::new(1), response, &mut role).now_or_never(),
-            Some(Err(PeerError::Lost))
-        ));
+        assert_matches!(response_in_term(Term::new(1), response, &mut role).now_or_never(), Some(Err(PeerError::Lost)));
         let (sender, response) = oneshot::channel();
         assert!(sender.send(Err(PeerError::Overloaded)).is_ok());
         let outcome = response_in_term(Term::new(1), response, &mut role).now_or_never();
-        assert!(matches!(outcome, Some(Err(PeerError::Overloaded))), "a response that has already arrived is used");
+        assert_matches!(outcome, Some(Err(PeerError::Overloaded)), "a response that has already arrived is used");
     }
 }

@@ -6,14 +6,13 @@ use super::GroupState;
 use super::maintenance::WRITE_BACK_BYTES;
 use crate::common::DISK_FULL_BACKOFF;
 use crate::env::Env;
-use std::convert::Infallible;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 use tracing::Instrument;
 
 /// Runs write-back until dropped.
 pub(super) struct ReplayWriteBack {
-    _running: oneshot::Sender<Infallible>,
+    _running: oneshot::Sender<!>,
 }
 
 impl ReplayWriteBack {
@@ -24,7 +23,7 @@ impl ReplayWriteBack {
     }
 }
 
-async fn run(state: Arc<GroupState>, mut dropped: oneshot::Receiver<Infallible>) {
+async fn run(state: Arc<GroupState>, mut dropped: oneshot::Receiver<!>) {
     loop {
         let mut disk_full = false;
         while state.store.write_buffer_is_full() {

@@ -7,7 +7,6 @@ use bytes::BytesMut;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use quorate_proto::autopilot_v1::Envelope;
-use std::convert::Infallible;
 use std::io;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
@@ -42,7 +41,7 @@ pub(super) async fn respond(write: &mut (impl AsyncWrite + Unpin), response: &En
 pub(crate) async fn serve_autopilot<F: Future<Output = Envelope>>(
     mut listener: Box<dyn Listener>,
     handle: impl Fn(Envelope) -> F + Copy,
-) -> Infallible {
+) -> ! {
     let mut connections = FuturesUnordered::new();
     loop {
         let accepted = tokio::select! {

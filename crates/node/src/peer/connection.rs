@@ -510,6 +510,7 @@ impl Link {
 mod tests {
     use super::*;
     use crate::peer::LINK_BYTES_PER_MS;
+    use std::assert_matches;
     use tokio::io::{duplex, split};
     use tokio::sync::oneshot;
 
@@ -531,7 +532,7 @@ mod tests {
             pending.lock().insert(1, PendingRequest { sent_at: Instant::now(), bytes, is_write: false, responder });
             tokio::time::sleep(idle * 9 / 10 + transfer_time(bytes)).await;
             assert!(outcome.try_recv().is_err(), "the timeout has not expired yet");
-            assert!(matches!(outcome.await, Ok(Err(PeerError::Lost))));
+            assert_matches!(outcome.await, Ok(Err(PeerError::Lost)));
         }
     }
 
@@ -546,7 +547,7 @@ mod tests {
             pending.lock().insert(1, PendingRequest { sent_at: Instant::now(), bytes: 0, is_write, responder });
             let from = RemotePeer { member: MemberId::new(1), url: String::new(), positions: Positions::default() };
             tokio::spawn(read_responses(reader, pending, Arc::default(), idle, Arc::default(), from));
-            assert!(matches!(outcome.await, Ok(Err(PeerError::Lost))));
+            assert_matches!(outcome.await, Ok(Err(PeerError::Lost)));
             tokio::time::sleep(idle * 3).await;
             assert_eq!(remote.write_all(&[0]).await.is_ok(), is_write);
             tokio::time::sleep(idle * LINGER_TIMEOUTS).await;
@@ -597,7 +598,7 @@ mod tests {
         assert!(queue.send(outgoing).await.is_ok());
         tokio::time::sleep(Duration::from_secs(1)).await;
         closed.notify_one();
-        assert!(matches!(outcome.await, Ok(Err(PeerError::Lost))));
+        assert_matches!(outcome.await, Ok(Err(PeerError::Lost)));
         writing.await.unwrap();
         assert!(queue.is_closed(), "the next request must use a new connection");
     }

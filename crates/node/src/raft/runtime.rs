@@ -3,8 +3,8 @@
 use futures::FutureExt;
 use openraft_rt::{AsyncRuntime, OptionalSend};
 use openraft_rt_tokio::{TokioMpsc, TokioMutex, TokioOneshot, TokioRuntime, TokioWatch};
-use rand10::SeedableRng;
-use rand10::rngs::SmallRng;
+use rand::SeedableRng;
+use rand::rngs::SmallRng;
 use std::future::Future;
 use std::time::Duration;
 use tracing::Instrument;

@@ -19,7 +19,7 @@ pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// For a step that reads or writes a whole keyspace.
-pub(super) const BULK_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
+pub(super) const BULK_TIMEOUT: Duration = Duration::from_hours(6);
 
 pub(super) fn encode(step: Step) -> PeerRequest {
     PeerRequest::Recovery(RecoveryRequest { step: Some(step) }.encode_to_vec().into())

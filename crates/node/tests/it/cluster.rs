@@ -9,6 +9,7 @@ use quorate_node::{Config, EngineKind, Error, InitialClusterState, Node, WatchCr
 use quorate_testkit::free_port;
 use quorate_testkit::wait::{WAIT_TIMEOUT, accept_if, eventually};
 use quorate_wal::{Disk, LogEntry};
+use std::assert_matches;
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -146,13 +147,13 @@ async fn the_response_size_limit_applies_to_reads_and_writes() {
         write(&node, Op::DeleteRange(DeleteRange { range, prev_kv: true })).await.map(drop),
     ];
     for outcome in outcomes {
-        assert!(matches!(outcome, Err(Error::AnswerTooLarge { .. })), "{outcome:?}");
+        assert_matches!(outcome, Err(Error::AnswerTooLarge { .. }));
     }
     let last = node.local().range(RangeRequest { limit: 3, ..sorted }).await.unwrap().body;
     assert_eq!((last.kvs.len(), &last.kvs[0].key[..], last.count), (3, &b"long/3"[..], 4));
     let range = KeyRange::Interval { start: "long/1".into(), end: "long0".into() };
     let responses = write(&node, Op::DeleteRange(DeleteRange { range, prev_kv: true })).await.unwrap().body.responses;
-    assert!(matches!(&responses[..], [OpReply::DeleteRange { deleted: 3, prev_kvs, .. }] if prev_kvs.len() == 3));
+    assert_matches!(&responses[..], [OpReply::DeleteRange { deleted: 3, prev_kvs, .. }] if prev_kvs.len() == 3);
     node.shutdown().await;
 }
 
@@ -180,7 +181,7 @@ async fn the_engine_file_shrinks_after_a_compaction() {
     let config = Config { wal_segment_bytes: 16 << 20, ..configs(dir.path(), &[EngineKind::Redb]).remove(0) };
     let node = start(&[config]).await.remove(0);
     let mut large = vec![0_u8; 1_000_000];
-    rand10::fill(&mut large[..]);
+    rand::fill(&mut large[..]);
     for number in 0..80 {
         node.keyspace().put(format!("old/{number}"), large.clone()).await.unwrap();
     }
@@ -239,7 +240,7 @@ async fn a_lease_stops_growing_while_its_expiry_still_fits_in_memory() {
     // The index stores the common prefix once, but each tombstone would have its own copy.
     let leased = |number| Put { lease, ..put(&format!("{}{number}", "k".repeat(600)), "v") };
     for outcome in futures::future::join_all((0..1100).map(|number| write(&node, Op::Put(leased(number))))).await {
-        assert!(matches!(outcome, Ok(_) | Err(Error::Rejected(Rejection::NoSpace))), "{outcome:?}");
+        assert_matches!(outcome, Ok(_) | Err(Error::Rejected(Rejection::NoSpace)));
     }
     eventually("the alarm", async || write(&node, Op::Put(put("k", "v"))).await.is_err()).await;
     assert_eq!(write(&node, Op::Put(leased(0))).await.unwrap_err(), Error::Rejected(Rejection::NoSpace));
@@ -529,7 +530,7 @@ impl FaultyNetwork {
 
     fn is_blocked(&self, url: &String) -> bool {
         self.urls.lock().unwrap().contains(url)
-            && self.connects_allowed.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_err()
+            && self.connects_allowed.try_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_err()
     }
 }
 
@@ -785,7 +786,7 @@ async fn a_sole_member_with_a_corrupt_engine_fails_instead_of_waiting_for_peers(
     std::fs::write(&engine, content).unwrap();
     let started = tokio::time::timeout(WAIT_TIMEOUT, Node::start(configs[0].clone())).await;
     let error = started.expect("it does not wait").err();
-    assert!(matches!(error, Some(Error::Fatal(_))), "{error:?}");
+    assert_matches!(error, Some(Error::Fatal(_)));
 }
 
 /// As in etcd. Some clients discover the cluster this way.
@@ -899,10 +900,10 @@ mod slow {
         second[0].shutdown().await;
         has_leader_becomes(last[0], false).await;
         assert_eq!(last[0].status().leader, None, "no former leader is reported, itself included");
-        assert!(matches!(
+        assert_matches!(
             write(last[0], Op::Put(put("a", "b"))).await,
             Err(Error::NoLeader | Error::Timeout | Error::TimeoutLeaderFailure)
-        ));
+        );
         last[0].shutdown().await;
     }
 
@@ -1029,7 +1030,7 @@ mod slow {
         let back = Node::start(second).await.unwrap();
         assert_eq!(back.members(false).await.unwrap().body, [], "it knows peers only from its configuration");
         let reason = tokio::time::timeout(WAIT_TIMEOUT, back.stopped()).await.expect("it learns of its removal");
-        assert!(matches!(&reason, Error::Removed(text) if text.contains("permanently removed")), "{reason}");
+        assert_matches!(&reason, Error::Removed(text) if text.contains("permanently removed"), "{reason}");
         node.shutdown().await;
     }
 
@@ -1054,9 +1055,9 @@ mod slow {
                 Err(error) => break assert_eq!(error, Error::Rejected(Rejection::NoSpace)),
             }
         }
-        assert!(matches!(delete("0", ":").await, Err(Error::AnswerTooLarge { .. })));
+        assert_matches!(delete("0", ":").await, Err(Error::AnswerTooLarge { .. }));
         let responses = delete("few/", "few0").await.unwrap().body.responses;
-        assert!(matches!(responses[..], [OpReply::DeleteRange { deleted: 2, .. }]));
+        assert_matches!(responses[..], [OpReply::DeleteRange { deleted: 2, .. }]);
         node.shutdown().await;
     }
 }

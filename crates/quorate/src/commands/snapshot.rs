@@ -460,7 +460,7 @@ fn open_part(path: &Path) -> Result<File, String> {
 
 /// Renames the file and syncs its directory. As in etcdctl, an existing file is replaced.
 fn publish(part: &Path, path: &Path) -> Result<(), String> {
-    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let parent = path.parent().filter(|parent| !parent.is_empty()).unwrap_or(Path::new("."));
     fs::rename(part, path)
         .and_then(|()| File::open(parent)?.sync_all())
         .map_err(|error| format!("could not rename {} to {} ({error})", part.display(), path.display()))

@@ -1,7 +1,5 @@
 //! `ui`: the web console on a loopback port. The proxy is implemented in `quorate-server`.
 
-use std::convert::Infallible;
-
 use clap::Args;
 use quorate_cli::commands::browse::failure;
 use quorate_cli::context::Context;
@@ -54,7 +52,7 @@ async fn check_cluster(context: &Context, endpoints: &[String]) -> Result<(), Cl
     }
 }
 
-async fn print_links(proxy: &ConsoleProxy) -> Result<Infallible, CliError> {
+async fn print_links(proxy: &ConsoleProxy) -> Result<!, CliError> {
     print_line(format_args!("Open the console: {}", proxy.link()))?;
     print_line("The link works once and carries your permissions. Press Ctrl-C to stop.")?;
     loop {

@@ -239,5 +239,5 @@ fn program_name() -> String {
         return NAME.to_owned();
     }
     let here = std::env::current_dir().unwrap_or_default();
-    binary.strip_prefix(here).unwrap_or(&binary).display().to_string()
+    binary.trim_prefix(here).display().to_string()
 }

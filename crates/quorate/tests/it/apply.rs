@@ -1,5 +1,6 @@
 //! `quorate apply` against real members.
 
+use std::assert_matches;
 use std::fs::File;
 use std::process::Stdio;
 
@@ -162,7 +163,7 @@ async fn the_library_takes_json_and_rechecks_a_keyspace_before_deleting_it() {
     let plan = apply::plan(&cluster, &none, Prune::everything([])).await.unwrap();
     assert_eq!(plan.changes().len(), 1);
     site.ok("--keyspace a --user root:team-secret put k v");
-    assert!(matches!(plan.execute(|_| {}).await, Err(apply::Error::Refused(_))));
+    assert_matches!(plan.execute(|_| {}).await, Err(apply::Error::Refused(_)));
 
     let error = Desired::from_json(json!({"users": [{"name": "a", "password-env": "PATH"}]})).unwrap_err();
     assert!(error.to_string().contains("only in a file"), "{error}");
@@ -261,6 +262,14 @@ fn files_are_read_as_windows_saves_them() {
     );
     site.ok("apply -f config/c.yaml");
     assert_eq!(site.ok("--user root:sécret user list"), "007\nroot\n");
+}
+
+#[test]
+fn a_template_may_quote_every_value() {
+    let site = Site::plain(1);
+    site.apply("auth: 'false'\nkeyspaces: [{name: 'a', replicas: '1', protect: \"true\"}]", "");
+    site.write("plain.yaml", "auth: false\nkeyspaces: [{name: a, replicas: 1, protect: true}]");
+    site.ok("apply -f plain.yaml --check");
 }
 
 mod slow {

@@ -6,7 +6,7 @@
 
 use crate::request::limits::Limit;
 use crate::request::status::status;
-use argon2::password_hash::{PasswordHasher, PasswordVerifier, SaltString};
+use argon2::password_hash::{PasswordHasher, PasswordVerifier};
 use argon2::{Argon2, PasswordHash as Argon2Hash};
 use base64::Engine;
 use quorate_core::auth::PasswordHash;
@@ -14,7 +14,6 @@ use quorate_node::Error;
 use quorate_node::budget::{Budget, Use};
 use quorate_node::env::Env;
 use quorate_node::stages::{self, Stage};
-use rand::RngCore;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{Semaphore, oneshot};
@@ -133,10 +132,9 @@ impl Passwords {
 }
 
 fn hash(password: &str) -> Result<PasswordHash, String> {
-    let mut salt = [0; 16];
-    rand::rng().fill_bytes(&mut salt);
-    let salt = SaltString::encode_b64(&salt).map_err(|error| error.to_string())?;
-    let hash = Argon2::default().hash_password(password.as_bytes(), &salt).map_err(|error| error.to_string())?;
+    let salt: [u8; 16] = rand::random();
+    let hash =
+        Argon2::default().hash_password_with_salt(password.as_bytes(), &salt).map_err(|error| error.to_string())?;
     Ok(PasswordHash::new(&hash.to_string()))
 }
 
@@ -196,7 +194,7 @@ mod tests {
     async fn unknown_users_cost_as_much_to_verify_as_real_ones() {
         let new = passwords(8).hash("pass".into()).await.unwrap();
         let (new, dummy) = (Argon2Hash::new(new.expose()).unwrap(), Argon2Hash::new(DUMMY_HASH).unwrap());
-        let costs = |hash: &Argon2Hash<'_>| {
+        let costs = |hash: &Argon2Hash| {
             let salt = hash.salt.unwrap().len();
             let output = hash.hash.unwrap().len();
             (hash.algorithm.to_string(), hash.version, hash.params.to_string(), salt, output)
@@ -205,7 +203,7 @@ mod tests {
         // The error must be a mismatch, which shows that the hash was computed. A malformed hash fails early with
         // another error.
         let result = Argon2::default().verify_password(b"pass", &dummy);
-        assert_eq!(result, Err(argon2::password_hash::Error::Password));
+        assert_eq!(result, Err(argon2::password_hash::Error::PasswordInvalid));
     }
 
     #[tokio::test]

@@ -12,7 +12,7 @@ use http::HeaderMap;
 use quorate_core::auth::TokenId;
 use quorate_core::{AuthState, Caller, LogIndex, Rejection};
 use quorate_node::{Error, Header, Node};
-use rand::Rng;
+use rand::RngExt;
 use sha2::{Digest, Sha256};
 use tonic::Status;
 
@@ -96,7 +96,7 @@ fn parse_simple(token: &str) -> Option<(TokenId, LogIndex)> {
 pub fn simple_token_id(headers: &HeaderMap) -> Option<TokenId> {
     let Credentials::Token(token) = Credentials::of(headers, None) else { return None };
     let token = token.to_str().ok()?;
-    let (secret, _index) = token.strip_prefix("Bearer ").unwrap_or(token).split_once('.')?;
+    let (secret, _index) = token.trim_prefix("Bearer ").split_once('.')?;
     Some(token_id(secret))
 }
 

@@ -30,7 +30,7 @@ pub(super) fn listeners(settings: &Settings) -> Result<Vec<(String, Endpoint)>, 
 /// Reads the domain, in lowercase and without leading or trailing dots.
 pub(super) fn domain(settings: &Settings) -> Result<Option<String>, StartError> {
     let text = settings.text("keyspace-domain").trim();
-    let domain = text.strip_prefix("*.").unwrap_or(text).trim_matches('.').to_ascii_lowercase();
+    let domain = text.trim_prefix("*.").trim_matches('.').to_ascii_lowercase();
     let is_label = |label: &str| !label.is_empty() && label.bytes().all(|c| c.is_ascii_alphanumeric() || c == b'-');
     if !text.is_empty() && !domain.split('.').all(is_label) {
         return Err(StartError::config(format!("--keyspace-domain: {text:?} is not a DNS name")));

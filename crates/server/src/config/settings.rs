@@ -365,7 +365,7 @@ fn double_dashes(args: impl IntoIterator<Item = OsString>) -> impl Iterator<Item
             return arg;
         }
         let Some(text) = arg.to_str().and_then(|text| text.strip_prefix('-')) else { return arg };
-        let text = text.strip_prefix('-').unwrap_or(text);
+        let text = text.trim_prefix('-');
         is_value = flags::find(text).is_some_and(|flag| flag.kind != Kind::Bool);
         match text.split_once('=').unwrap_or((text, "true")) {
             (name @ ("help" | "version"), on) if parse_boolean(on) == Some(true) => format!("--{name}").into(),

@@ -75,7 +75,7 @@ pub fn outputs(settings: &mut Settings) -> Result<Vec<LogOutput>, StartError> {
                 settings.warnings.push(text.into());
                 LogOutput::Stderr
             }
-            path => LogOutput::File(path.strip_prefix("file://").unwrap_or(path).into()),
+            path => LogOutput::File(path.trim_prefix("file://").into()),
         };
         if !outputs.contains(&output) {
             outputs.push(output);
@@ -145,5 +145,5 @@ pub fn audit(settings: &Settings) -> Result<Option<AuditOptions>, StartError> {
         queue_bytes_max: at_least_one(settings, "audit-log-queue-bytes")?,
         when_full: choice(settings, "audit-log-when-full", &[("wait", WhenFull::Wait), ("drop", WhenFull::Drop)])?,
     };
-    Ok((!options.path.as_os_str().is_empty()).then_some(options))
+    Ok((!options.path.is_empty()).then_some(options))
 }

@@ -1,6 +1,7 @@
 //! Tests of how flags are turned into a configuration, or rejected.
 
 use super::*;
+use std::assert_matches;
 
 fn parse(args: &[&str]) -> Result<ServerConfig, StartError> {
     ServerConfig::parse(args.iter().map(OsString::from), [])
@@ -105,7 +106,7 @@ fn the_etcd_log_format_is_kept() {
 #[test]
 fn parsing_rejects_what_the_node_would() {
     let error = parse(&["--max-proposal-bytes=1"]).unwrap_err();
-    assert!(matches!(&error, StartError::Config(text) if text.contains("--max-proposal-bytes")), "{error:?}");
+    assert_matches!(&error, StartError::Config(text) if text.contains("--max-proposal-bytes"));
 }
 
 #[test]

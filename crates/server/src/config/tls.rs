@@ -287,6 +287,7 @@ fn check_endpoints(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::assert_matches;
     use std::ffi::OsString;
 
     fn parse(args: &[&str]) -> Result<ServerConfig, String> {
@@ -352,7 +353,7 @@ mod tests {
             }
         );
         let config = parse(&[SERVE, FILES, &["--auto-tls"]].concat()).unwrap();
-        assert!(matches!(config.client_tls.certificate, CertificateSource::Files(_)));
+        assert_matches!(config.client_tls.certificate, CertificateSource::Files(_));
         assert_eq!(config.warnings, ["--auto-tls has no effect because --cert-file is set"]);
     }
 

@@ -35,9 +35,10 @@ pub fn is_anonymous(tokens: &Tokens, keyspace: &Node, credentials: &Credentials)
         Credentials::CommonName(name) => {
             certificate_user(name, keyspace.keyspace_name()).map(|user| auth.authenticated_caller(user))
         }
-        Credentials::Token(token) => token.to_str().ok().and_then(|token| {
-            tokens.caller(keyspace, token.strip_prefix("Bearer ").unwrap_or(token)).now_or_never()?.ok()
-        }),
+        Credentials::Token(token) => token
+            .to_str()
+            .ok()
+            .and_then(|token| tokens.caller(keyspace, token.trim_prefix("Bearer ")).now_or_never()?.ok()),
     };
     caller.is_none_or(|caller| auth.check_user(&caller).is_err())
 }

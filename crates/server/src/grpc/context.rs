@@ -29,7 +29,7 @@ const CATCH_UP_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
 fn token_text(header: &HeaderValue) -> Option<&str> {
     let text = header.to_str().ok()?;
-    Some(text.strip_prefix("Bearer ").unwrap_or(text))
+    Some(text.trim_prefix("Bearer "))
 }
 
 /// A client's credentials and its handle to the server.

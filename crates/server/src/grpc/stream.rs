@@ -112,11 +112,14 @@ async fn reserve(Session { ctx, end, .. }: &mut Session, bytes: usize) -> Result
     }
 }
 
+/// Why a stream did not start, with the session that records it.
+pub type Refusal = Box<(Session, Status)>;
+
 /// Starts a server-streaming call.
 pub async fn server_streaming<Q, F>(call: Call, handler: fn(Session, Q) -> F) -> Result<Body, Status>
 where
     Q: Message + Default + 'static,
-    F: Future<Output = Result<Body, (Session, Status)>>,
+    F: Future<Output = Result<Body, Refusal>>,
 {
     let shared = Arc::clone(call.ctx.shared());
     let method = call.method;
@@ -138,9 +141,10 @@ where
     });
     let result = match request {
         Ok(request) => handler(session, request).await,
-        Err(failure) => Err((session, failure)),
+        Err(failure) => Err(Box::new((session, failure))),
     };
-    let result = result.map_err(|(mut session, failure)| {
+    let result = result.map_err(|refusal| {
+        let (mut session, failure) = *refusal;
         session.tracker.fail(&failure);
         failure
     });

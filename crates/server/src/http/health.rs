@@ -19,7 +19,6 @@ use quorate_client::health::NOT_READY;
 use quorate_core::{AlarmKind, KeyRange, RangeRequest};
 use quorate_node::{DEFAULT_KEYSPACE, Error, Node};
 use std::collections::HashSet;
-use std::convert::Infallible;
 use std::fmt::Write;
 use std::sync::Arc;
 use std::time::Duration;
@@ -79,9 +78,9 @@ impl Query {
 }
 
 impl<S: Sync> FromRequestParts<S> for Query {
-    type Rejection = Infallible;
+    type Rejection = !;
 
-    async fn from_request_parts(head: &mut request::Parts, _: &S) -> Result<Self, Infallible> {
+    async fn from_request_parts(head: &mut request::Parts, _: &S) -> Result<Self, !> {
         Ok(Self::parse(head.uri.query().unwrap_or_default()))
     }
 }

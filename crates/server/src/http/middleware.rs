@@ -12,7 +12,6 @@ use axum::routing::{MethodRouter, any};
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use http::{Extensions, HeaderMap, Method, StatusCode, Version, header};
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tower_http::compression::{CompressionLayer, CompressionLevel};
@@ -38,7 +37,7 @@ async fn method_not_allowed() -> impl IntoResponse {
 pub fn with_gzip<S: Clone + Send + Sync + 'static>(route: MethodRouter<S>) -> MethodRouter<S> {
     let is_success = |status: StatusCode, _: Version, _: &HeaderMap, _: &Extensions| status.is_success();
     let gzip = CompressionLayer::new().quality(CompressionLevel::Fastest).compress_when(is_success);
-    route.layer::<_, Infallible>(gzip).layer(map_response(buffer_body))
+    route.layer::<_, !>(gzip).layer(map_response(buffer_body))
 }
 
 /// Collects a streamed body, so that the response has a `Content-Length`.

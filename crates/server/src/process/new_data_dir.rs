@@ -114,7 +114,7 @@ struct Dir {
 
 impl Dir {
     fn new(path: PathBuf) -> Self {
-        let new = path.ancestors().take_while(|dir| !dir.as_os_str().is_empty() && !dir.exists()).last();
+        let new = path.ancestors().take_while(|dir| !dir.is_empty() && !dir.exists()).last();
         Self { new: new.map(Path::to_owned), path }
     }
 

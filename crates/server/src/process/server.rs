@@ -129,12 +129,12 @@ pub fn run_with_allocator(mut config: ServerConfig, purge: Option<fn(Purge)>) ->
 }
 
 /// Notifies systemd once the member is ready, then keeps pinging the watchdog. Never returns.
-async fn notify_when_ready(node: Node) -> std::convert::Infallible {
+async fn notify_when_ready(node: Node) -> ! {
     if systemd::with_extended_timeout(node.wait_ready()).await.is_ok() {
         tracing::info!("ready to serve client requests");
         systemd::ready();
     }
-    let Some(interval) = systemd::watchdog_interval() else { return std::future::pending().await };
+    let Some(interval) = systemd::watchdog_interval() else { std::future::pending::<!>().await };
     loop {
         match tokio::time::timeout(interval / 2, check_liveness(&node)).await {
             Ok(Ok(())) => systemd::ping_watchdog(),

@@ -20,7 +20,6 @@ use http::{Request, Response, Version};
 use parking_lot::Mutex;
 use quorate_client::{Client, ConnectOptions, Lane};
 use quorate_node::budget::Budget;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -152,7 +151,7 @@ impl Proxy {
     }
 
     /// Notices when the URLs in the member list stop or start to work from here.
-    async fn probe_members(&self) -> Infallible {
+    async fn probe_members(&self) -> ! {
         loop {
             sleep(PROBE_INTERVAL).await;
             self.choose_members().await;

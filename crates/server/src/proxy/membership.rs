@@ -8,7 +8,6 @@ use quorate_client::{Client, ConnectOptions, Error, GetOptions, Member, PutOptio
 use quorate_endpoint::Backoff;
 use quorate_proto::etcdserverpb::{MemberListResponse, ResponseHeader};
 use serde_json::{Value, json};
-use std::convert::Infallible;
 use std::sync::Arc;
 
 /// Maximum number of proxies in a member list response.
@@ -87,10 +86,10 @@ fn parse_registration(value: &[u8]) -> Option<Member> {
 }
 
 /// Periodically fetches the voters' client URLs for the proxy to use, if auto-sync is enabled.
-pub(super) async fn follow_members(proxy: &Proxy, connect: ConnectOptions) -> Infallible {
+pub(super) async fn follow_members(proxy: &Proxy, connect: ConnectOptions) -> ! {
     let interval = proxy.options.endpoints_auto_sync_interval;
     if interval.is_zero() {
-        return std::future::pending().await;
+        std::future::pending::<!>().await;
     }
     let mut known = Vec::new();
     loop {

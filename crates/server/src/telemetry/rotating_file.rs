@@ -156,12 +156,12 @@ impl RotatingFile {
 
     fn list_rotated(&self) -> io::Result<Vec<PathBuf>> {
         let (stem, extension) = self.name();
-        let dir = self.path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let dir = self.path.parent().filter(|dir| !dir.is_empty()).unwrap_or(Path::new("."));
         let mut rotated = Vec::new();
         for entry in std::fs::read_dir(dir)? {
             let path = entry?.path();
             let name = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
-            let name = name.strip_suffix(GZIP_SUFFIX).unwrap_or(&name);
+            let name = name.trim_suffix(GZIP_SUFFIX);
             let stamp = name.strip_prefix(&format!("{stem}-")).and_then(|rest| rest.strip_suffix(&extension));
             if stamp.is_some_and(timestamp::is_file_stamp) {
                 rotated.push(path);

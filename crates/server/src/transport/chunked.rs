@@ -3,7 +3,6 @@
 use crate::transport::Body;
 use bytes::Bytes;
 use http_body::{Frame, SizeHint};
-use std::convert::Infallible;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
@@ -28,12 +27,9 @@ impl ChunkedBody {
 
 impl http_body::Body for ChunkedBody {
     type Data = Bytes;
-    type Error = Infallible;
+    type Error = !;
 
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, !>>> {
         let this = &mut *self;
         if this.rest.is_empty() {
             let is_split = !matches!(this.body, Body::Plain(_));

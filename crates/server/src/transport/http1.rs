@@ -13,7 +13,6 @@ use hyper::server::conn::http1::Builder;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
-use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
@@ -50,7 +49,7 @@ async fn drive(
         async move {
             let _head = head;
             let response = handler.handle(request.map(RequestBody::Http1)).await;
-            Ok::<_, Infallible>(response.map(ChunkedBody::new))
+            Ok::<_, !>(response.map(ChunkedBody::new))
         }
     });
     let io = SharedSocket { socket: Arc::clone(socket) };

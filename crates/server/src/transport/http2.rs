@@ -25,7 +25,6 @@ use http::header::CONTENT_LENGTH;
 use http::{HeaderMap, Method, Request, Response};
 use http_body::Body as _;
 use hyper::rt::Executor;
-use std::convert::Infallible;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -289,7 +288,7 @@ async fn wait_for_room(
     let read_ahead = async {
         tokio::time::sleep(READ_AHEAD_DELAY).await;
         hold.resize(STALLED_STREAM_BYTES + read_ahead_bytes);
-        std::future::pending::<Infallible>().await
+        std::future::pending::<!>().await
     };
     tokio::select! {
         biased;

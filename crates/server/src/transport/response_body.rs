@@ -5,7 +5,6 @@ use bytes::Bytes;
 use futures::Stream;
 use http::{HeaderMap, HeaderValue};
 use http_body::Frame;
-use std::convert::Infallible;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use tonic::Status;
@@ -56,12 +55,9 @@ fn trailers(result: Result<(), Status>) -> HeaderMap {
 
 impl http_body::Body for Body {
     type Data = Bytes;
-    type Error = Infallible;
+    type Error = !;
 
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, !>>> {
         let this = &mut *self;
         let frame = match std::mem::replace(this, Self::Empty) {
             Self::Empty => return Poll::Ready(None),

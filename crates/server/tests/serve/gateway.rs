@@ -4,6 +4,7 @@ use crate::harness::{TestServer, start};
 use futures::{SinkExt, StreamExt};
 use quorate_server::Serves;
 use quorate_testkit::wait::{WAIT_TIMEOUT, accept_if, eventually};
+use std::assert_matches;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
@@ -253,7 +254,7 @@ async fn a_browser_watches_over_a_websocket() {
     socket.send(Message::text(r#"{"key":"YQ=="}"#)).await.unwrap();
     let response = timeout(WAIT_TIMEOUT, socket.next()).await.unwrap().unwrap().unwrap();
     assert!(response.to_string().ends_with(r#""count":"1"}"#), "{response}");
-    assert!(matches!(timeout(WAIT_TIMEOUT, socket.next()).await.unwrap(), Some(Ok(Message::Close(_))) | None));
+    assert_matches!(timeout(WAIT_TIMEOUT, socket.next()).await.unwrap(), Some(Ok(Message::Close(_))) | None);
 
     // An unknown path is not upgraded.
     let stream = TcpStream::connect(&server.address).await.unwrap();
@@ -287,7 +288,7 @@ async fn a_websocket_reports_errors_promptly_and_closes_cleanly() {
     let mut socket = open("/v3/watch").await;
     socket.close(None).await.unwrap();
     let end = timeout(WAIT_TIMEOUT, socket.next()).await.unwrap();
-    assert!(matches!(end, Some(Ok(Message::Close(_)))), "{end:?}");
+    assert_matches!(end, Some(Ok(Message::Close(_))));
     server.server.shutdown().await;
 }
 

@@ -4,6 +4,7 @@ use crate::harness::start;
 use quorate_proto::etcdserverpb as pb;
 use quorate_server::prometheus::core::Collector;
 use quorate_server::prometheus::{Error, IntGauge, Registry, TextEncoder};
+use std::assert_matches;
 use std::collections::BTreeMap;
 
 fn gather(registry: &Registry) -> String {
@@ -19,7 +20,7 @@ async fn the_server_reports_to_the_embedders_registry() {
     let collector = server.server.metrics_collector();
     registry.register(Box::new(collector.clone())).unwrap();
     // The server's metrics include the node's.
-    assert!(matches!(registry.register(Box::new(server.server.node().metrics_collector())), Err(Error::AlreadyReg)));
+    assert_matches!(registry.register(Box::new(server.server.node().metrics_collector())), Err(Error::AlreadyReg));
 
     server.kv().await.put(pb::PutRequest { key: "a".into(), ..Default::default() }).await.unwrap();
     let text = gather(&registry);

@@ -1,7 +1,7 @@
 //! A copy-on-write redb backend. Reads come from a file, and writes go to memory, so the file never changes.
 
 use parking_lot::Mutex;
-use redb::StorageBackend;
+use redb::{BackendError, StorageBackend};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
@@ -49,17 +49,17 @@ impl Overlay {
 }
 
 impl StorageBackend for Overlay {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         Ok(self.written.lock().len)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let written = self.written.lock();
         if offset + out.len() as u64 > written.len {
-            return Err(io::ErrorKind::UnexpectedEof.into());
+            return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
         }
         if written.pages.is_empty() && offset + out.len() as u64 <= written.file_len {
-            return self.file.read_exact_at(out, offset);
+            return Ok(self.file.read_exact_at(out, offset)?);
         }
         let mut done = 0;
         while done < out.len() {
@@ -73,7 +73,7 @@ impl StorageBackend for Overlay {
         Ok(())
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         let mut written = self.written.lock();
         if len < written.len {
             // Truncated data must not reappear if the file grows again.
@@ -87,11 +87,11 @@ impl StorageBackend for Overlay {
         Ok(())
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         Ok(())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         let mut written = self.written.lock();
         let mut done = 0;
         while done < data.len() {
@@ -104,9 +104,8 @@ impl StorageBackend for Overlay {
             done += part;
         }
         if written.pages.len() > PAGES_MAX {
-            return Err(io::Error::other(
-                "crash recovery does not fit in memory; start the member once so that it recovers on disk",
-            ));
+            let advice = "crash recovery does not fit in memory; start the member once so that it recovers on disk";
+            return Err(io::Error::other(advice).into());
         }
         written.len = written.len.max(offset + data.len() as u64);
         Ok(())

@@ -152,6 +152,7 @@ impl<E: Engine> Engine for PanicGuard<E> {
 mod tests {
     use super::*;
     use crate::engine::MemoryEngine;
+    use std::assert_matches;
     use std::sync::atomic::{AtomicBool, Ordering};
 
     /// An engine that can panic on reads and records when it is closed.
@@ -206,7 +207,7 @@ mod tests {
         let engine = open(&closed, true);
         for error in [engine.get(b"a").unwrap_err(), engine.flush().unwrap_err()] {
             let text = error.to_string();
-            assert!(matches!(error, EngineError::Corrupt { .. }), "{text}");
+            assert_matches!(error, EngineError::Corrupt { .. }, "{text}");
             assert!(text.contains("/data/fragile") && text.contains("page 7 is no page"), "{text}");
         }
         assert!(!is_panic_guarded());

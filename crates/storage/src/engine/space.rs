@@ -74,7 +74,7 @@ impl Space {
     pub fn mark_allocated(&self, bytes: usize) {
         let less = |unflushed: usize| Some(unflushed.saturating_sub(bytes));
         // The closure always returns `Some`.
-        let _ = self.unflushed_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less);
+        let _ = self.unflushed_bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, less);
     }
 
     /// Releases all reservations after a flush.

@@ -60,7 +60,7 @@ impl Version {
     }
 }
 
-pub(super) type Versions = SmallVec<[Version; SHORT_VERSIONS_MAX]>;
+pub(super) type Versions = SmallVec<Version, SHORT_VERSIONS_MAX>;
 
 /// The retained versions of one key and the state of its checkpoint row, unpacked for loading or changing them.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -24,12 +24,14 @@ pub(crate) use tree::IndexTree;
 use crate::low_priority::yield_if_due;
 use dirty::RowState;
 use pages::{NEWEST, Order, Span, Wanted};
-use parking_lot::RwLock;
+use parking_lot::{RwLock, RwLockWriteGuard};
 use quorate_core::{Change, KeyMeta, KeyRange, LeaseId, Record, Rev, Revision};
 use std::ops::ControlFlow;
 
 /// Keys that a commit or a checkpoint step processes per lock acquisition.
 const KEYS_PER_LOCK: usize = 512;
+/// Fewer for pruning, which rewrites each key's whole history.
+const PRUNED_KEYS_PER_LOCK: usize = 32;
 /// Keys that a scan copies per lock acquisition. Most reads are short, so the chunk starts small and doubles.
 const SCAN_KEYS_MIN: usize = 4;
 const SCAN_KEYS_MAX: usize = 512;
@@ -271,9 +273,7 @@ fn span(range: &KeyRange) -> Option<Span<'_>> {
 impl KeyIndex {
     /// Adds the records of one commit. Calls `replaced`, under the lock, with the previous metadata of each one's key.
     pub fn apply(&self, records: &[Record], mut replaced: impl FnMut(Option<KeyMeta>)) {
-        for mut records in records.chunks(KEYS_PER_LOCK) {
-            yield_if_due();
-            let mut tree = self.tree.write();
+        self.change_in_parts(records, KEYS_PER_LOCK, |tree, mut records| {
             while let Some(first) = records.first() {
                 let deleted = if first.change == Change::Delete { tree.delete_run(records, &mut replaced) } else { 0 };
                 if deleted == 0 {
@@ -281,14 +281,27 @@ impl KeyIndex {
                 }
                 records = &records[deleted.max(1)..];
             }
-        }
+        });
     }
 
     /// Removes the versions of `keys` that a compaction to `compacted` removes.
     pub fn prune<'k>(&self, keys: impl IntoIterator<Item = &'k [u8]>, compacted: Revision) {
-        for key in keys {
+        self.change_in_parts(&Vec::from_iter(keys), PRUNED_KEYS_PER_LOCK, |tree, keys| {
+            keys.iter().for_each(|key| tree.prune(key, compacted));
+        });
+    }
+
+    /// Calls `change` under the lock for each part of `items`. Threads that wait for the lock get it between the parts.
+    fn change_in_parts<T>(&self, items: &[T], part_len: usize, mut change: impl FnMut(&mut IndexTree, &[T])) {
+        let mut parts = items.chunks(part_len);
+        while let Some(part) = parts.next() {
             yield_if_due();
-            self.tree.write().prune(key, compacted);
+            let mut tree = self.tree.write();
+            change(&mut tree, part);
+            if parts.len() > 0 {
+                // After a plain unlock, this thread would have the lock again before they wake up.
+                RwLockWriteGuard::unlock_fair(tree);
+            }
         }
     }
 }
@@ -319,7 +332,8 @@ impl KeyIndex {
             yield_if_due();
             let before = keys.len();
             let mut bytes = 0;
-            let dirty = &mut self.tree.write().dirty;
+            let mut tree = self.tree.write();
+            let dirty = &mut tree.dirty;
             while keys.len() < keys_max.min(before + KEYS_PER_LOCK)
                 && bytes < BYTES_PER_LOCK
                 && let Some(len) = dirty.take(upto, with_unpruned, &mut keys)
@@ -330,15 +344,15 @@ impl KeyIndex {
             if keys.len() == before || keys.len() == keys_max {
                 return (keys, dirty.through(upto));
             }
+            RwLockWriteGuard::unlock_fair(tree);
         }
     }
 
     /// As [`KeyIndex::prune`], for keys from [`KeyIndex::take_dirty`] that have yet to be written.
     pub fn prune_taken(&self, keys: &[Box<[u8]>], compacted: Revision) {
-        for key in keys {
-            yield_if_due();
-            self.tree.write().prune_taken(key, compacted);
-        }
+        self.change_in_parts(keys, PRUNED_KEYS_PER_LOCK, |tree, keys| {
+            keys.iter().for_each(|key| tree.prune_taken(key, compacted));
+        });
     }
 
     /// Visits `keys` in order, each with the update that its checkpoint row needs as of `revision`, or `None` if the row
@@ -370,13 +384,9 @@ impl KeyIndex {
     /// Records that the checkpoint reflects the `written` keys as of `revision`. `remaining` is
     /// the number of taken keys that are still to be written.
     pub fn mark_checkpointed(&self, written: &[(&[u8], RowContent)], revision: Revision, remaining: usize) {
-        for chunk in written.chunks(KEYS_PER_LOCK) {
-            yield_if_due();
-            let mut tree = self.tree.write();
-            for &(key, row) in chunk {
-                tree.mark_checkpointed(key, row, revision);
-            }
-        }
+        self.change_in_parts(written, KEYS_PER_LOCK, |tree, written| {
+            written.iter().for_each(|&(key, row)| tree.mark_checkpointed(key, row, revision));
+        });
         self.tree.write().dirty.taken = remaining;
     }
 }

@@ -372,3 +372,22 @@ fn a_search_for_many_writes_returns_the_earliest_revisions_whole() {
     assert!(Revision::new(100) < end && end < fixture.revision, "{end}");
     fixture.check_writes(&everything, Revision::INITIAL, NEWEST);
 }
+
+#[test]
+fn a_reader_gets_the_lock_between_the_parts_of_a_long_change() {
+    let index = Fixture::with_pods(1).index;
+    let (started, start) = std::sync::mpsc::channel();
+    std::thread::scope(|scope| {
+        let index = &index;
+        let reader = scope.spawn(move || start.recv().map(|()| index.has_dirty(NEWEST)));
+        let mut waits = 0;
+        index.change_in_parts(&[(); 2000], 1, |_, _| {
+            if !reader.is_finished() {
+                let _ = started.send(());
+                std::thread::sleep(std::time::Duration::from_millis(5));
+                waits += 1;
+            }
+        });
+        assert!(waits < 2000, "the reader waited for the whole change");
+    });
+}

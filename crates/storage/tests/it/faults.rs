@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_core::{Delta, GroupId, Lease, LeaseId, Revision, SystemChange, View};
 use quorate_storage::engine::{Batch, Engine, EngineConfig, EngineKind, MemoryEngine, RedbEngine, open_engine};
 use quorate_storage::{Progress, StorageError, Store, StoreConfig, check_engine, open_for_check};
-use redb::StorageBackend;
+use redb::{BackendError, StorageBackend};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufRead, BufReader};
@@ -421,25 +421,25 @@ impl Disk {
 }
 
 impl StorageBackend for Disk {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         Ok(self.0.lock().unwrap().seen.len() as u64)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let state = self.0.lock().unwrap();
         let found = state.seen.get(offset as usize..offset as usize + out.len());
-        out.copy_from_slice(found.ok_or(io::ErrorKind::UnexpectedEof)?);
+        out.copy_from_slice(found.ok_or(io::Error::from(io::ErrorKind::UnexpectedEof))?);
         Ok(())
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         let mut state = self.0.lock().unwrap();
         state.seen.resize(len as usize, 0);
         state.pending.push(Write::Length(len as usize));
         Ok(())
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         let mut state = self.0.lock().unwrap();
         let pending = std::mem::take(&mut state.pending);
         let fails = state.fails_in == Some(0);
@@ -447,7 +447,7 @@ impl StorageBackend for Disk {
         if fails {
             // Length changes survive in the file system's journal.
             state.pending.extend(pending.into_iter().filter(|write| matches!(write, Write::Length(_))));
-            return Err(io::Error::other("injected fsync failure"));
+            return Err(io::Error::other("injected fsync failure").into());
         }
         for write in pending {
             write.apply(&mut state.synced);
@@ -455,7 +455,7 @@ impl StorageBackend for Disk {
         Ok(())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         let mut state = self.0.lock().unwrap();
         let offset = offset as usize;
         state.seen[offset..offset + data.len()].copy_from_slice(data);

@@ -6,6 +6,7 @@ use proptest::prelude::*;
 use quorate_core::{GroupId, Rejection, Revision};
 use quorate_storage::engine::MemoryEngine;
 use quorate_storage::{StorageError, Store, StoreConfig};
+use std::assert_matches;
 use std::sync::Arc;
 
 /// A store with one key that is never deleted.
@@ -62,6 +63,6 @@ fn a_newer_compaction_rejects_a_hash_in_flight() {
     model.run(&store, model.compact(2));
     let mut hasher = store.compaction_hasher(Revision::new(2)).unwrap();
     model.run(&store, model.compact(3));
-    assert!(matches!(hasher.step(usize::MAX), Err(StorageError::Rejected(Rejection::Compacted))));
+    assert_matches!(hasher.step(usize::MAX), Err(StorageError::Rejected(Rejection::Compacted)));
     assert!(store.compaction_hasher(Revision::new(2)).is_none());
 }

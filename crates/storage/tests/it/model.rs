@@ -13,6 +13,7 @@ use quorate_storage::engine::{
     EncryptedEngine, Engine, EngineConfig, EngineKind, MemoryEngine, RowCipher, open_engine,
 };
 use quorate_storage::{Progress, ReadView, SnapshotMeta, StorageError, Store, StoreConfig};
+use std::assert_matches;
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
@@ -504,7 +505,7 @@ fn snapshot_with_a_missing_record_is_rejected() {
     for record in records.into_iter().skip(1) {
         installer.push(record).unwrap();
     }
-    assert!(matches!(installer.finish(exporter.meta()), Err(StorageError::Corrupt { .. })));
+    assert_matches!(installer.finish(exporter.meta()), Err(StorageError::Corrupt { .. }));
     model.check(&store);
 }
 

@@ -62,21 +62,21 @@ impl FromStr for Host {
     fn from_str(text: &str) -> Result<Self, Error> {
         let invalid = |cause: &str| Error::setting(format!("invalid host {text:?}: {cause}"));
         let host = text.trim();
-        let unbracketed = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
+        let unbracketed = host.strip_circumfix('[', ']').unwrap_or(host);
         if let Ok(address) = unbracketed.parse::<IpAddr>().map(|address| address.to_canonical()) {
             if address.is_unspecified() {
                 return Err(invalid("it is a listen address; give the addresses that clients and peers connect to"));
             }
             return Ok(Self(address.to_string()));
         }
-        let name = host.strip_suffix('.').unwrap_or(host).to_ascii_lowercase();
+        let name = host.trim_suffix('.').to_ascii_lowercase();
         check_dns_name(&name).map_err(invalid)?;
         Ok(Self(name))
     }
 }
 
 fn check_dns_name(name: &str) -> Result<(), &'static str> {
-    let domain = name.strip_prefix("*.").unwrap_or(name);
+    let domain = name.trim_prefix("*.");
     // Underscores are not valid in host names, but container names have them and TLS clients match them.
     let is_label = |label: &str| {
         (1..=63).contains(&label.len())

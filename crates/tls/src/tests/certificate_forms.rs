@@ -246,10 +246,14 @@ async fn both_sides_must_hold_the_key_of_their_certificate() {
         for (client_key, server_key, is_honest) in
             [(&ours, &theirs, true), (&thief, &theirs, false), (&ours, &thief, false)]
         {
-            let server = rustls::ServerConfig::builder_with_protocol_versions(&[version])
+            let server = rustls::ServerConfig::builder_with_provider(provider.clone())
+                .with_protocol_versions(&[version])
+                .unwrap()
                 .with_client_cert_verifier(Arc::new(trusting(&[&root])))
                 .with_cert_resolver(identity(&theirs, server_key));
-            let client = rustls::ClientConfig::builder()
+            let client = rustls::ClientConfig::builder_with_provider(provider.clone())
+                .with_safe_default_protocol_versions()
+                .unwrap()
                 .dangerous()
                 .with_custom_certificate_verifier(verify::server_verifier(Some(trusting(&[&root])), &provider))
                 .with_client_cert_resolver(identity(&ours, client_key));

@@ -69,7 +69,7 @@ fn parse_lease(id: &[u8], ttl: &[u8]) -> Result<Option<Lease>, String> {
     if matches!(id, b"" | b"NA") && matches!(ttl, b"" | b"NA") {
         return Ok(None);
     }
-    let ttl = ttl.strip_suffix(b".0").unwrap_or(ttl);
+    let ttl = ttl.trim_suffix(b".0");
     let parsed_id = u64::from_str_radix(&String::from_utf8_lossy(id), 16).ok().filter(|id| *id != 0);
     let parsed_ttl = String::from_utf8_lossy(ttl).parse().ok().filter(|ttl| (1..=TTL_SECONDS_MAX).contains(ttl));
     match (parsed_id, parsed_ttl) {

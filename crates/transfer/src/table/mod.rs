@@ -104,7 +104,7 @@ impl Table {
     /// Whether the first cell with text, or one of the key's, is a word like `Total`.
     fn is_total(&self, row: &Row) -> bool {
         let is_label = |cell: &[u8]| {
-            let label = cell.strip_suffix(b":").unwrap_or(cell);
+            let label = cell.trim_suffix(b":");
             ["total", "totals", "grand total", "sum"].iter().any(|word| label.eq_ignore_ascii_case(word.as_bytes()))
         };
         let mut filled = row.raw_cells().enumerate().filter(|(_, cell)| !cell.is_empty()).enumerate();

@@ -150,7 +150,7 @@ fn an_export_survives_a_spreadsheet() {
         for row in &rows[1..] {
             // Some spreadsheets drop empty cells at the end of a row, or the apostrophe.
             let cells = row.iter().take(if row[2].is_empty() { 2 } else { 4 });
-            writer.write_record(cells.map(|cell| cell.strip_prefix(removed).unwrap_or(cell))).unwrap();
+            writer.write_record(cells.map(|cell| cell.trim_prefix(removed))).unwrap();
         }
         assert_eq!(read(writer.into_inner().unwrap()), tricky_keys());
     }

@@ -3,6 +3,7 @@
 use super::{DIR, append, entry, open, options, run, segment_path, vote};
 use crate::fault::FaultDisk;
 use crate::{CheckVisitor, Disk, LogEntry, WalCheck, WalError, WalFault, check};
+use std::assert_matches;
 use std::path::{Path, PathBuf};
 
 const SEGMENT_BYTES: u64 = 2 << 10;
@@ -163,7 +164,7 @@ fn sealed_segments_of_an_open_log_are_scrubbed_in_steps() {
                 Err(error) => break error,
             }
         };
-        assert!(matches!(fault, WalError::Corrupt { path, .. } if path == segment_path(after)));
+        assert_matches!(fault, WalError::Corrupt { path, .. } if path == segment_path(after));
 
         // Corrupt the header, which also holds the previous segment's end offset.
         disk.flip_bit(&segment_path(after), 8 * 20);

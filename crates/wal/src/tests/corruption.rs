@@ -3,6 +3,7 @@
 use super::{DIR, all, append, entry, open, options, run, segment_path, settle, vote};
 use crate::fault::FaultDisk;
 use crate::{Disk, FORMAT_VERSION, GroupLog, LogEntry, LogState, WalError, WalOptions};
+use std::assert_matches;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -74,7 +75,7 @@ fn bit_flip_in_an_open_log_is_detected_on_read() {
         let log = open(&disk, &options(SEGMENT_BYTES)).unwrap();
         disk.flip_bit(&segment_path(1), 8 * 200);
         let error = log.wal.group(1).read(0..2, u64::MAX).unwrap_err();
-        assert!(matches!(error, WalError::Corrupt { path, .. } if path == segment_path(1)));
+        assert_matches!(error, WalError::Corrupt { path, .. } if path == segment_path(1));
         log.abandon().await;
     });
 }
@@ -156,7 +157,7 @@ fn missing_segment_is_detected() {
             let copy = disk.copy();
             copy.remove(&segment_path(sequence)).unwrap();
             let error = open_error(&copy).await;
-            assert!(matches!(&error, WalError::Missing { path } if *path == segment_path(sequence)), "{error}");
+            assert_matches!(&error, WalError::Missing { path } if *path == segment_path(sequence), "{error}");
         }
     });
 }
@@ -175,10 +176,10 @@ fn foreign_wal_files_are_rejected_and_other_files_ignored() {
         assert_eq!(contents(&log.wal), expected);
         log.abandon().await;
         let error = open_error(&with("backup.wal", b"hello")).await;
-        assert!(matches!(&error, WalError::Foreign { path } if path.ends_with("backup.wal")), "{error}");
+        assert_matches!(&error, WalError::Foreign { path } if path.ends_with("backup.wal"), "{error}");
         let next = next_segment_name(&disk);
         let error = open_error(&with(&next, &[0; 4096])).await;
-        assert!(matches!(&error, WalError::Foreign { path } if path.ends_with(&next)), "{error}");
+        assert_matches!(&error, WalError::Foreign { path } if path.ends_with(&next), "{error}");
         assert!(error.to_string().contains("move it out"), "{error}");
     });
 }
@@ -199,7 +200,7 @@ fn newer_format_version_is_rejected() {
         header[8..12].copy_from_slice(&(FORMAT_VERSION + 1).to_le_bytes());
         disk.create(&Path::new(DIR).join(name)).unwrap().write_at(0, &header).unwrap();
         let error = open_error(&disk).await;
-        assert!(matches!(error, WalError::NewerFormat { version: 3, supported: 2, .. }), "{error}");
+        assert_matches!(error, WalError::NewerFormat { version: 3, supported: 2, .. }, "{error}");
         assert!(error.to_string().contains("format version 3"), "{error}");
     });
 }
@@ -212,7 +213,7 @@ fn renamed_segment_is_rejected() {
         disk.rename(&segment_path(2), &segment_path(1)).unwrap();
         disk.rename(&segment_path(3), &segment_path(2)).unwrap();
         let error = open_error(&disk).await;
-        assert!(matches!(error, WalError::Missing { .. } | WalError::Corrupt { .. }), "{error}");
+        assert_matches!(error, WalError::Missing { .. } | WalError::Corrupt { .. }, "{error}");
     });
 }
 
@@ -306,7 +307,7 @@ fn segment_is_skipped_only_if_idle_groups_have_applied_its_entries() {
         // Group 2 has no state, or lacks its last entry. Group 4 is not in the log at all.
         for states in [&[busy][..], &[busy, (2, (1, 0))], &[busy, (2, (1, 1)), (4, (1, 5))]] {
             let error = open(&disk.copy(), &with_state(states)).err();
-            assert!(matches!(error, Some(WalError::Corrupt { path, .. }) if path == segment_path(1)), "{states:?}");
+            assert_matches!(error, Some(WalError::Corrupt { path, .. }) if path == segment_path(1), "{states:?}");
         }
         let log = open(&disk, &with_state(&[busy, (2, (1, 1))])).unwrap();
         // Lets the preparer free the skipped segment.
@@ -331,7 +332,7 @@ fn one_group_is_read_without_the_others_and_without_a_write() {
         let read = |options| GroupLog::open_read_only(Arc::new(disk.clone()), options, None, 1);
         let log = read(with_state(&[(1, (1, 17))])).unwrap().unwrap();
         assert_eq!(all(&log), [18, 19].map(|index| entry(1, index, [b'a'; 130])));
-        assert!(matches!(log.purge(1, 19), Err(WalError::Closed)));
+        assert_matches!(log.purge(1, 19), Err(WalError::Closed));
         assert!(matches!(read(with_state(&[(1, (1, 0))])), Err(WalError::Corrupt { .. })));
         assert!(read(WalOptions { node_nonce: 7, ..with_state(&[]) }).unwrap().is_none());
         assert!(files() == before);

@@ -4,6 +4,7 @@ use super::{DIR, all, append, completion, entry, open, options, run, segment_pat
 use crate::fault::FaultDisk;
 use crate::{Completion, Disk, GroupLog, WalError};
 use bytes::Bytes;
+use std::assert_matches;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -20,16 +21,16 @@ fn a_failed_fsync_is_fatal_and_nothing_is_acknowledged_after_it() {
         group.append(vec![entry(1, 1, "lost")], done).await.unwrap();
         let (done, lost_vote) = completion();
         group.save_vote(Bytes::from_static(b"lost"), done).unwrap();
-        assert!(matches!(lost.await.unwrap(), Err(WalError::Stopped(_))));
-        assert!(matches!(lost_vote.await.unwrap(), Err(WalError::Stopped(_))));
+        assert_matches!(lost.await.unwrap(), Err(WalError::Stopped(_)));
+        assert_matches!(lost_vote.await.unwrap(), Err(WalError::Stopped(_)));
         let errors = log.fatal.lock().clone();
-        assert!(matches!(errors.as_slice(), [WalError::Io { action: "sync", .. }]), "{errors:?}");
+        assert_matches!(errors.as_slice(), [WalError::Io { action: "sync", .. }], "{errors:?}");
 
         // A retried fsync would succeed, so the log must not attempt one.
         let syncs = disk.syncs();
-        assert!(matches!(append(&group, vec![entry(1, 2, "later")]).await, Err(WalError::Stopped(_))));
-        assert!(matches!(vote(&group, "later").await, Err(WalError::Stopped(_))));
-        assert!(matches!(group.purge(1, 0), Err(WalError::Stopped(_))));
+        assert_matches!(append(&group, vec![entry(1, 2, "later")]).await, Err(WalError::Stopped(_)));
+        assert_matches!(vote(&group, "later").await, Err(WalError::Stopped(_)));
+        assert_matches!(group.purge(1, 0), Err(WalError::Stopped(_)));
         settle().await;
         assert_eq!((disk.syncs(), log.fatal.lock().len()), (syncs, 1));
         log.close().await;
@@ -61,7 +62,7 @@ fn a_failed_sync_of_the_preparer_is_fatal_too() {
         append(&group, vec![entry(1, 2, [0; 12 << 10])]).await.unwrap();
         settle().await;
         assert_eq!(log.fatal.lock().len(), 1);
-        assert!(matches!(append(&group, vec![entry(1, 3, "later")]).await, Err(WalError::Stopped(_))));
+        assert_matches!(append(&group, vec![entry(1, 3, "later")]).await, Err(WalError::Stopped(_)));
         log.close().await;
     });
 }
@@ -147,7 +148,7 @@ fn closing_on_a_full_disk_fails_pending_writes_but_is_not_fatal() {
         settle().await;
         log.wal.close();
         let error = outcome.await.unwrap().unwrap_err();
-        assert!(matches!(&error, WalError::Stopped(why) if matches!(**why, WalError::NoSpace { .. })), "{error}");
+        assert_matches!(&error, WalError::Stopped(why) if matches!(**why, WalError::NoSpace { .. }), "{error}");
         assert!(error.to_string().contains("no space left"), "{error}");
         assert!(log.fatal.lock().is_empty());
         log.close().await;
@@ -196,7 +197,7 @@ fn segments_are_freed_only_after_every_group_purges_past_them() {
         log.close().await;
         let oldest = disk.list(Path::new(DIR)).unwrap().remove(0);
         disk.remove(&Path::new(DIR).join(oldest)).unwrap();
-        assert!(matches!(open(&disk, &options(2 << 10)).err(), Some(WalError::Missing { .. })));
+        assert_matches!(open(&disk, &options(2 << 10)).err(), Some(WalError::Missing { .. }));
     });
 }
 
@@ -329,7 +330,7 @@ fn out_of_order_entries_are_rejected() {
         for (first, second) in [(5, 6), (7, 8), (6, 8)] {
             let entries = vec![entry(1, first, "a"), entry(1, second, "b")];
             let error = append(&group, entries).await.unwrap_err();
-            assert!(matches!(error, WalError::OutOfOrder { group: 1, .. }), "{error}");
+            assert_matches!(error, WalError::OutOfOrder { group: 1, .. }, "{error}");
         }
         assert_eq!((group.state().last, log.wal.metrics().queued_bytes), (Some((1, 5)), 0));
         log.close().await;

@@ -27,7 +27,7 @@ impl Writers {
                 let keyspace = target.name().to_owned();
                 let acknowledged = self.acknowledged.clone();
                 self.tasks.spawn(async move {
-                    for number in 0_u64.. {
+                    for number in 0..=u64::MAX {
                         let key = format!("{PREFIX}m{member}-{number}");
                         if client.put(&key, "").await.is_ok() {
                             acknowledged.lock().unwrap_or_else(PoisonError::into_inner).insert((keyspace.clone(), key));

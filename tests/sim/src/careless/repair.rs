@@ -4,7 +4,6 @@ use super::{Run, VOTERS};
 use crate::cluster::{address, check_local_replicas};
 use quorate_core::MemberId;
 use quorate_node::RecoverRequest;
-use std::convert::Infallible;
 
 /// Why a member with `member add` pending can fail to join.
 const JOIN_FAILURES: [&str; 3] =
@@ -41,7 +40,7 @@ impl Run {
     pub(super) fn plan(&mut self, machine: usize) -> Result<Option<RecoverRequest>, String> {
         let mut dry_run = RecoverRequest::default();
         dry_run.dry_run = true;
-        let plan = self.call(machine, async |node| Ok::<_, Infallible>(node.recover(dry_run).await))?;
+        let plan = self.call(machine, async |node| Ok::<_, !>(node.recover(dry_run).await))?;
         let plan = plan.expect("a running member makes a plan");
         let split = plan.keyspaces.iter().filter(|entry| !entry.sides.is_empty());
         let mut request = RecoverRequest::default();

@@ -70,7 +70,7 @@ impl World {
         self.kill(machine, Duration::from_millis(200));
         let disk = &self.machines[machine].disk;
         let now = disk.content(file);
-        let pages = now.chunks_exact(PAGE).zip(before.chunks_exact(PAGE)).enumerate();
+        let pages = now.as_chunks::<PAGE>().0.iter().zip(before.as_chunks::<PAGE>().0).enumerate();
         let written: Vec<usize> = pages.filter(|(_, (new, old))| new != old).map(|(page, _)| page * PAGE).collect();
         let Some(intended) = pick(&written, selector >> 8) else { return };
         disk.overwrite(file, intended, &before[intended..intended + PAGE]);

@@ -144,6 +144,8 @@ pub(super) fn parse(text: &str, name: &str) -> Result<Document, String> {
     let mut options = serde_saphyr::Options::default();
     // A snippet would print the lines around an error, and the file may hold a password by mistake.
     options.with_snippet = false;
+    // Templates often quote every value, as in `protect: "true"`.
+    options.coerce_quoted_scalars = true;
     // Many keyspaces may share one list of roles. The limits on the expanded size still apply.
     options.budget.get_or_insert_default().enforce_alias_anchor_ratio = false;
     let parsed = serde_saphyr::from_str_multiple_with_options::<Document, Vec<Document>>(text, options);

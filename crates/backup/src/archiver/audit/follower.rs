@@ -5,7 +5,6 @@ use super::super::context::Context;
 use super::super::resume::own_timeline;
 use super::super::status::Task;
 use crate::error::BackupError;
-use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -16,9 +15,9 @@ const SAME_HEAD_MAX: u32 = 5;
 const NO_HEAD_MAX: u32 = 1;
 
 /// Reports an error while the leader's uploads do not appear in this member's directory.
-pub(in crate::archiver) async fn watch_leader(context: &Context) -> Infallible {
+pub(in crate::archiver) async fn watch_leader(context: &Context) -> ! {
     if context.options.url.local_path().is_none() {
-        return std::future::pending().await;
+        std::future::pending::<!>().await;
     }
     let mut last_head = None;
     let mut checks = 0;

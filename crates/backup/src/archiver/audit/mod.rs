@@ -22,7 +22,6 @@ use finding::{Finding, INTERVAL};
 use keyspaces::KeyspaceAudit;
 use own::OwnAudit;
 use rivals::{Rival, Rivals};
-use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -39,7 +38,7 @@ struct Audit {
 }
 
 /// Runs on the leader.
-pub(super) async fn run(context: &Context) -> Infallible {
+pub(super) async fn run(context: &Context) -> ! {
     let interval = INTERVAL.min(check_interval(context));
     let mut audit = Audit::default();
     let mut delay = interval;

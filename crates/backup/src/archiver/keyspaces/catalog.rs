@@ -17,7 +17,6 @@ use bytes::Bytes;
 use quorate_core::GroupId;
 use quorate_node::archive::CatalogEntry;
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -57,7 +56,7 @@ impl<'a> CatalogWriter<'a> {
         }
     }
 
-    pub(in crate::archiver) async fn run(&mut self) -> Infallible {
+    pub(in crate::archiver) async fn run(&mut self) -> ! {
         let mut backoff = Retries::default();
         loop {
             let outcome = self.upload().await;

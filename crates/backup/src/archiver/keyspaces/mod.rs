@@ -19,7 +19,6 @@ use super::status::StatusReader;
 use leader::Leader;
 use parking_lot::Mutex;
 use replicas::Replicas;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{MissedTickBehavior, interval, sleep};
@@ -48,7 +47,7 @@ impl<'a> KeyspaceArchiver<'a> {
         Self { leader: Leader::new(replicas.clone()), replicas }
     }
 
-    pub(super) async fn run(&mut self) -> Infallible {
+    pub(super) async fn run(&mut self) -> ! {
         let Self { replicas, leader } = self;
         let upload_log = async {
             let mut ticks = interval(super::log::UPLOAD_INTERVAL);

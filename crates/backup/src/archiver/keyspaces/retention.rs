@@ -14,15 +14,11 @@ use crate::shared::{self, Packs};
 use crate::{thinning, times};
 use quorate_core::GroupId;
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 /// Runs periodically, and whenever `timelines` announces one.
-pub(in crate::archiver) async fn run(
-    context: &Context,
-    mut timelines: watch::Receiver<Option<TimelineId>>,
-) -> Infallible {
+pub(in crate::archiver) async fn run(context: &Context, mut timelines: watch::Receiver<Option<TimelineId>>) -> ! {
     let mut backoff = Retries::default();
     loop {
         let timeline = *timelines.borrow_and_update();

@@ -89,8 +89,7 @@ impl HistoryArgs {
             |change: RevisionChanges| Version::new(change.revision, change.kv, time_from_seconds(change.time_seconds));
         let survivor = |kv: KeyValue| Version::new(kv.mod_revision, Some(kv), None);
         let has_survivor = self.since.is_none() && !self.deletions;
-        self.print_changes(context, &client, &until, listing, version, Some(&survivor as _).filter(|_| has_survivor))
-            .await
+        self.print_changes(context, &client, &until, listing, version, has_survivor.then_some(&survivor as _)).await
     }
 
     /// Prints all that the history has of one key. Earlier versions of Quorate serve this too.

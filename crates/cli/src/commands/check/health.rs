@@ -62,7 +62,7 @@ pub struct HealthArgs {
 }
 
 fn parse_percent(text: &str) -> Result<f64, &'static str> {
-    let percent = text.strip_suffix('%').unwrap_or(text).parse().ok();
+    let percent = text.trim_suffix('%').parse().ok();
     percent.filter(|percent| (0.0..=100.0).contains(percent)).ok_or("expected a percentage from 0 to 100")
 }
 

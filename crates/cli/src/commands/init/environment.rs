@@ -24,7 +24,7 @@ pub(super) fn read(path: &Path) -> Result<String, CliError> {
             continue;
         }
         // The error does not quote the line, which may hold a secret.
-        let assignment = line.strip_prefix("export ").unwrap_or(line).split_once('=');
+        let assignment = line.trim_prefix("export ").split_once('=');
         let assignment = assignment.filter(|(name, _)| is_name(name.trim()));
         let (name, value) = assignment.ok_or_else(|| invalid(format!("line {} is not NAME=VALUE", index + 1)))?;
         // systemd would make such a comment part of the value.

@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::de::DeserializeOwned;
@@ -63,5 +64,5 @@ fn a_set_may_reorder_its_elements() {
 #[test]
 fn an_update_fails_if_the_owner_of_a_field_is_unclear() {
     let renumber = |hosts: &mut Vec<Host>| hosts.iter_mut().for_each(|host| host.id += 10);
-    assert!(matches!(update(r#"[{"id":1,"x":1},{"id":2}]"#, renumber), Err(Error::InvalidValue { .. })));
+    assert_matches!(update(r#"[{"id":1,"x":1},{"id":2}]"#, renumber), Err(Error::InvalidValue { .. }));
 }

@@ -3,6 +3,7 @@
 
 use quorate_proto::etcdserverpb::ResponseHeader;
 use quorate_proto::mvccpb::{self, KeyValue};
+use std::assert_matches;
 
 use super::*;
 use crate::ConnectOptions;
@@ -240,7 +241,7 @@ async fn token_rejections_are_retried_for_a_limited_time() {
         sleep_until(until).await;
         hub.handle(Input::Retry);
     }
-    assert!(matches!(reader.confirmation(), Some(Err(Error::WatchCanceled { .. }))));
+    assert_matches!(reader.confirmation(), Some(Err(Error::WatchCanceled { .. })));
     assert!(
         round > 6 && started.elapsed() <= crate::auth::TOKEN_BACKOFF_TOTAL_MAX,
         "{round} in {:?}",
@@ -286,7 +287,7 @@ async fn permission_denied_is_retried_once_with_a_new_token() {
     assert_eq!(sent(&mut hub), "create 3 from 6, create 4 from 0");
     created(&mut hub, 3, 5);
     rejected(&mut hub, 4, "rpc error: code = PermissionDenied desc = etcdserver: permission denied");
-    assert!(matches!(reader.confirmation(), Some(Err(Error::WatchCanceled { .. }))));
+    assert_matches!(reader.confirmation(), Some(Err(Error::WatchCanceled { .. })));
     events(&mut hub, 3, &[6]);
     assert_eq!(other.read(), "6");
 }

@@ -172,6 +172,7 @@ pub(crate) fn least_crowded<'a, T: Ord + Copy>(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::assert_matches;
 
     type Entry = (Address, Result<pb::Response, RpcError>);
 
@@ -239,7 +240,7 @@ mod tests {
         ] {
             let survey = [candidate(1, 0), candidate(2, 1), candidate(3, 1)].into_iter().chain(fourth).collect();
             let decision = decide(1, &survey);
-            assert!(matches!(&decision, Decision::Wait(why) if why.contains(reason)), "{decision:?}");
+            assert_matches!(&decision, Decision::Wait(why) if why.contains(reason));
         }
         let too_few = decide(1, &[candidate(1, 0), candidate(2, 1)].into());
         assert_eq!(too_few, Decision::Wait("found 2 of the 3 members that a new cluster needs".into()));

@@ -10,7 +10,7 @@ use crate::env::Env;
 use crate::peer;
 use bytes::Bytes;
 use futures::future::join_all;
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit, Mac};
 use prost::Message;
 use quorate_core::ClusterId;
 use quorate_endpoint::Patience;

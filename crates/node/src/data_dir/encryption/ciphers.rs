@@ -75,7 +75,7 @@ impl SpoolCipher {
 
 /// `Env::random_u64` need not be a cryptographic source. This one is, except in a simulation.
 fn fill_random(bytes: &mut [u8]) {
-    bytes.chunks_exact_mut(8).for_each(|chunk| chunk.copy_from_slice(&thread_random_u64().to_le_bytes()));
+    bytes.as_chunks_mut().0.fill_with(|| thread_random_u64().to_le_bytes());
 }
 
 struct LogCipher(RecordCipher);

@@ -31,7 +31,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 /// How long the engines stay if their recovery neither takes nor releases them, because its coordinator is lost.
-const UNUSED_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
+const UNUSED_TIMEOUT: Duration = Duration::from_hours(6);
 
 /// This member's archive, and what it has fetched from there.
 pub(crate) struct ArchiveAccess {

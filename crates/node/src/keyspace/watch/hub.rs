@@ -232,7 +232,10 @@ impl Shared {
         if state.published.next() != next_revision {
             return None;
         }
-        Some(watchers.iter().map(|(watch_id, create)| state.go_live(inbox, *watch_id, create)).collect())
+        let tokens = watchers.iter().map(|(watch_id, create)| state.go_live(inbox, *watch_id, create)).collect();
+        // The stream may come straight back with its next watchers.
+        MutexGuard::unlock_fair(state);
+        Some(tokens)
     }
 
     /// Removes a live watcher and discards its queued events.
@@ -248,6 +251,7 @@ impl Shared {
         for tokens in live.chunks(WATCHERS_PER_LOCK) {
             let mut state = self.state.lock();
             tokens.iter().for_each(|token| state.unregister(*token));
+            MutexGuard::unlock_fair(state);
         }
     }
 }

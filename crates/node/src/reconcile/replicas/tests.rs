@@ -144,7 +144,7 @@ impl Model {
             };
             let (name, peer_urls, client_urls) = Default::default();
             let member = Member { id: MemberId::new(id), name, peer_urls, client_urls, is_learner: false };
-            let surveyed = Surveyed::new(member, Some(report).filter(|_| !self.down.contains(&id)));
+            let surveyed = Surveyed::new(member, (!self.down.contains(&id)).then_some(report));
             (id, Surveyed { is_dead: self.dead.contains(&id), ..surveyed })
         };
         Survey { members: self.zones.iter().map(surveyed).collect() }

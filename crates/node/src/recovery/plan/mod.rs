@@ -96,7 +96,7 @@ impl Plan {
             sides.sort();
             digest.update(format!("{} {sides:?} {}\n", entry.name, if sides.is_empty() { &entry.source } else { "" }));
         }
-        response.plan_id = format!("{:.16x}", digest.finalize());
+        response.plan_id = data_encoding::HEXLOWER.encode(&digest.finalize()[..8]);
     }
 }
 

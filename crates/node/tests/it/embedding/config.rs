@@ -2,6 +2,7 @@
 
 use quorate_node::env::{Env, OsEnv};
 use quorate_node::{Config, EngineKind, Error, InitialClusterState, Keyring, MasterKey, Node, Restore};
+use std::assert_matches;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -19,7 +20,7 @@ async fn a_bad_initial_cluster_is_an_invalid_configuration() {
         (Config { initial_cluster_state: InitialClusterState::Existing, ..base.clone() }, "no other member"),
     ] {
         let error = Node::start(config).await.err();
-        assert!(matches!(&error, Some(Error::InvalidConfig(text)) if text.contains(expected)), "{error:?}");
+        assert_matches!(&error, Some(Error::InvalidConfig(text)) if text.contains(expected));
     }
 }
 
@@ -28,7 +29,7 @@ async fn another_engine_is_an_invalid_configuration() {
     let dir = tempfile::tempdir().unwrap();
     Node::open(dir.path()).await.unwrap().shutdown().await;
     let error = Node::builder(dir.path()).engine(EngineKind::Memory).open().await.err();
-    assert!(matches!(&error, Some(Error::InvalidConfig(text)) if text.contains("`NodeBuilder::engine`")), "{error:?}");
+    assert_matches!(&error, Some(Error::InvalidConfig(text)) if text.contains("`NodeBuilder::engine`"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -36,10 +37,8 @@ async fn a_member_list_without_a_peer_url_fails_before_it_creates_anything() {
     let dir = tempfile::tempdir().unwrap();
     let members = ["a", "b"].map(|name| (name, format!("http://{}", quorate_testkit::free_address())));
     let error = Node::builder(dir.path()).name("a").initial_cluster(members).open().await.err();
-    assert!(
-        matches!(&error, Some(Error::InvalidConfig(text)) if text.contains("`NodeBuilder::peer_url`")),
-        "{error:?}"
-    );
+    assert_matches!(&error, Some(Error::InvalidConfig(text)) if text.contains("`NodeBuilder::peer_url`"),
+        "{error:?}");
     assert_eq!(dir.path().read_dir().unwrap().count(), 0);
 }
 

@@ -1,5 +1,6 @@
 //! What a node does without a server, and what it leaves behind when a start or a shutdown does not complete.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use super::*;
@@ -93,7 +94,7 @@ async fn a_panic_in_the_wal_writer_stops_the_node() {
         Node::builder(dir.path()).configure(|config| config.fsync_observer = Some(observer)).open().await.unwrap();
     arm.send_replace(true);
     let _ = node.db().put("k", "v").await;
-    assert!(matches!(node.stopped().await, Error::Fatal(_)));
+    assert_matches!(node.stopped().await, Error::Fatal(_));
 }
 
 mod slow {

@@ -12,6 +12,7 @@ use quorate_node::kv::{
     WatchOptions,
 };
 use quorate_node::{Error, Keyspace, Node};
+use std::assert_matches;
 use tempfile::TempDir;
 
 fn free_url() -> String {
@@ -80,7 +81,7 @@ async fn transactions_take_the_branch_that_their_conditions_select() {
     let won = db.txn(claim.clone()).await.unwrap();
     let lost = db.txn(claim).await.unwrap();
     assert_eq!((won.succeeded, lost.succeeded), (true, false));
-    assert!(matches!(&lost.responses[..], [OpResponse::Get(get)] if get.kvs[0].value == "me"));
+    assert_matches!(&lost.responses[..], [OpResponse::Get(get)] if get.kvs[0].value == "me");
 
     for (condition, holds) in [
         (Compare::exists("job"), true),

@@ -8,7 +8,7 @@ use crate::grpc::context::RequestContext;
 use crate::grpc::convert;
 use crate::grpc::leader_id::with_leader;
 use crate::grpc::session::Session;
-use crate::grpc::stream::{Outbox, ResponseStream, body};
+use crate::grpc::stream::{Outbox, Refusal, ResponseStream, body};
 use crate::request::status::unknown;
 use crate::transport::Body;
 use bytes::Bytes;
@@ -73,7 +73,7 @@ pub async fn resign(ctx: &RequestContext, request: ResignRequest) -> Rpc<ResignR
 }
 
 /// Streams the current leader and every later change.
-pub async fn observe(session: Session, request: LeaderRequest) -> Result<Body, (Session, Status)> {
+pub async fn observe(session: Session, request: LeaderRequest) -> Result<Body, Refusal> {
     Ok(body(Observer { session, name: request.name, phase: Phase::Start }))
 }
 

@@ -10,7 +10,7 @@
 use super::Rpc;
 use crate::grpc::context::RequestContext;
 use crate::grpc::session::Session;
-use crate::grpc::stream::{Outbox, ResponseStream, body};
+use crate::grpc::stream::{Outbox, Refusal, ResponseStream, body};
 use crate::transport::Body;
 use quorate_client::VOTER_SERVICE;
 use quorate_core::AlarmKind;
@@ -47,7 +47,7 @@ fn serving_status(ctx: &RequestContext) -> Result<ServingStatus, Status> {
 }
 
 /// Sends the serving status, and again whenever it changes.
-pub async fn watch(session: Session, request: pb::HealthCheckRequest) -> Result<Body, (Session, Status)> {
+pub async fn watch(session: Session, request: pb::HealthCheckRequest) -> Result<Body, Refusal> {
     Ok(body(HealthResponses { session, is_known_service: request.service.is_empty(), sent: None }))
 }
 

@@ -5,7 +5,7 @@
 
 use crate::grpc::convert;
 use crate::grpc::session::Session;
-use crate::grpc::stream::{Outbox, ResponseStream, body};
+use crate::grpc::stream::{Outbox, Refusal, ResponseStream, body};
 use crate::request::status::status;
 use crate::transport::Body;
 use quorate_core::{RangeRequest, Revision, SortOrder, SortTarget};
@@ -16,11 +16,11 @@ use tonic::Status;
 const FIRST_CHUNK_KEYS: usize = 10;
 
 /// Reads a range as a stream of chunks.
-pub async fn range_stream(mut session: Session, request: pb::RangeRequest) -> Result<Body, (Session, Status)> {
+pub async fn range_stream(mut session: Session, request: pb::RangeRequest) -> Result<Body, Refusal> {
     let keys_left = usize::try_from(request.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
     let request = match convert::range_request(request).and_then(check_supported) {
         Ok(request) => request,
-        Err(failure) => return Err((session, failure)),
+        Err(failure) => return Err(Box::new((session, failure))),
     };
     if !request.is_streamable() {
         return sorted_range_stream(session, request).await;
@@ -31,19 +31,19 @@ pub async fn range_stream(mut session: Session, request: pb::RangeRequest) -> Re
             session.end.rights.add_read(&session.ctx, 0, range);
             Ok(body(RangeResponses { session, reader: Some(reader), chunk_keys: FIRST_CHUNK_KEYS, keys_left }))
         }
-        Err(failure) => Err((session, failure)),
+        Err(failure) => Err(Box::new((session, failure))),
     }
 }
 
 /// Serves a sort target without an order, which etcd accepts. Sorting needs the whole result in memory, so this has
 /// the response limit of `Range`.
-async fn sorted_range_stream(session: Session, request: RangeRequest) -> Result<Body, (Session, Status)> {
+async fn sorted_range_stream(session: Session, request: RangeRequest) -> Result<Body, Refusal> {
     match session.ctx.execute(request, |keyspace, request| async move { keyspace.range(request).await }).await {
         Ok(reply) => {
             let response = convert::range_response(convert::header(reply.header), reply.body);
             Ok(body(SortedResponses { session, response: Some(response) }))
         }
-        Err(failure) => Err((session, failure)),
+        Err(failure) => Err(Box::new((session, failure))),
     }
 }
 

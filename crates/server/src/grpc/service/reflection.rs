@@ -10,7 +10,6 @@ use http::Uri;
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::sync::LazyLock;
 use tonic::Status;
 use tonic_reflection::pb::{v1, v1alpha};
@@ -20,7 +19,7 @@ use tower::util::BoxCloneSyncService;
 /// Requests hold only a file or symbol name, and each response repeats its request.
 const REQUEST_BYTES_MAX: usize = 4 << 10;
 
-type Service = BoxCloneSyncService<http::Request<RequestBody>, http::Response<tonic::body::Body>, Infallible>;
+type Service = BoxCloneSyncService<http::Request<RequestBody>, http::Response<tonic::body::Body>, !>;
 
 /// Serves both versions of the protocol, which have the same wire format.
 static SERVICE: LazyLock<Service> = LazyLock::new(|| {
@@ -60,7 +59,7 @@ impl ResponseStream for Reflection {
     }
 }
 
-type RequestBody = StreamBody<futures::stream::Iter<std::array::IntoIter<Result<Frame<Bytes>, Infallible>, 2>>>;
+type RequestBody = StreamBody<futures::stream::Iter<std::array::IntoIter<Result<Frame<Bytes>, !>, 2>>>;
 
 /// A request with one message, for tonic's service.
 fn tonic_request(message: Bytes) -> Result<http::Request<RequestBody>, Status> {

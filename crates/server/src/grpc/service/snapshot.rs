@@ -5,7 +5,7 @@
 
 use crate::grpc::context::RequestContext;
 use crate::grpc::session::Session;
-use crate::grpc::stream::{Outbox, ResponseStream, body};
+use crate::grpc::stream::{Outbox, Refusal, ResponseStream, body};
 use crate::request::connection::Remote;
 use crate::request::status::status;
 use crate::transport::Body;
@@ -30,11 +30,11 @@ const STALL_CHECKS: u32 = 6;
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Sends a snapshot of the keyspace, and its SHA-256 at the end.
-pub async fn snapshot(session: Session, _: pb::SnapshotRequest) -> Result<Body, (Session, Status)> {
+pub async fn snapshot(session: Session, _: pb::SnapshotRequest) -> Result<Body, Refusal> {
     let compacted = session.ctx.node.status().compacted;
     let reader = match session.ctx.node.snapshot().await {
         Ok(reader) => HashedSnapshot::new(reader),
-        Err(error) => return Err((session, snapshot_error(&error))),
+        Err(error) => return Err(Box::new((session, snapshot_error(&error)))),
     };
     let download = Download {
         ctx: session.ctx.clone(),

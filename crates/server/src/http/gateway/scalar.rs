@@ -38,7 +38,7 @@ fn zero_if_null<T: Default>(json: &str, go_type: &'static str) -> Result<T, Erro
 
 /// The text between the quotes of a string, with its escapes intact.
 fn quoted_text(json: &str) -> Option<&str> {
-    json.strip_prefix('"')?.strip_suffix('"')
+    json.strip_circumfix('"', '"')
 }
 
 pub fn boolean(json: &str) -> Result<bool, Error> {
@@ -98,7 +98,7 @@ impl Visitor<'_> for LossyString {
 
 pub fn bytes(json: &str) -> Result<Vec<u8>, Error> {
     use base64::DecodeError::{InvalidByte, InvalidLastSymbol, InvalidLength, InvalidPadding};
-    if let Some(list) = json.strip_prefix('[').and_then(|json| json.strip_suffix(']')) {
+    if let Some(list) = json.strip_circumfix('[', ']') {
         // An element that contains a comma is rejected by its first character.
         return list.trim().split_terminator(',').map(|element| number(element.trim(), "uint8")).collect();
     }
@@ -117,7 +117,7 @@ pub fn bytes(json: &str) -> Result<Vec<u8>, Error> {
     }
     BASE64.decode(&text).map_err(|error| {
         let offset = match error {
-            InvalidByte(offset, _) | InvalidLastSymbol(offset, _) => offset,
+            InvalidByte(offset, _) | InvalidLastSymbol { offset, .. } => offset,
             InvalidLength(length) => length - length % 4,
             InvalidPadding => text.len(),
         };

@@ -22,7 +22,6 @@ use parking_lot::Mutex;
 use quorate_client::{Client, ConnectOptions, Error, Lane};
 use quorate_node::budget::{Budget, Use};
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::body::Body as MemberBody;
@@ -134,7 +133,7 @@ impl Members {
     }
 
     /// Makes calls avoid members that hang or have no leader.
-    pub async fn probe(&self) -> Infallible {
+    pub async fn probe(&self) -> ! {
         loop {
             let clients: Vec<_> =
                 self.upstreams.lock().iter().map(|it| it.client.with_timeout(PROBE_TIMEOUT)).collect();

@@ -25,7 +25,6 @@ use http::{HeaderMap, Request, Response, StatusCode};
 use members::Members;
 use quorate_client::ConnectOptions;
 use serde_json::json;
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tonic::Status;
@@ -82,7 +81,7 @@ impl ConsoleProxy {
     }
 
     /// Serves browsers until the future is dropped.
-    pub async fn serve(&self) -> Infallible {
+    pub async fn serve(&self) -> ! {
         let router = Router::new()
             .route(access::SESSION_PATH, post(open_session))
             .route("/ui/sign-out", post(sign_out))
@@ -97,7 +96,7 @@ impl ConsoleProxy {
         }
     }
 
-    async fn accept(&self, router: Router) -> Infallible {
+    async fn accept(&self, router: Router) -> ! {
         // Dropping the set closes the connections.
         let mut connections = tokio::task::JoinSet::new();
         loop {

@@ -111,7 +111,7 @@ impl Account {
 
     /// Counts a stream, unless `streams_max` are open.
     pub fn open_stream(self: &Arc<Self>, streams_max: usize) -> Option<OpenStream> {
-        let has_room = self.streams.fetch_update(Relaxed, Relaxed, |open| (open < streams_max).then_some(open + 1));
+        let has_room = self.streams.try_update(Relaxed, Relaxed, |open| (open < streams_max).then_some(open + 1));
         has_room.ok().map(|_| OpenStream(Arc::clone(self)))
     }
 

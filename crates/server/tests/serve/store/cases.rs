@@ -2,6 +2,7 @@
 
 use futures::future::join_all;
 use quorate_client::store::*;
+use std::assert_matches;
 use std::collections::BTreeMap;
 
 fn pairs(kvs: &[KeyValue]) -> Vec<String> {
@@ -60,7 +61,7 @@ pub async fn transactions(db: AnyStore) {
     while let [OpResponse::Txn(inner)] = &response.responses[..] {
         response = inner.clone();
     }
-    assert!(matches!(&response.responses[..], [OpResponse::Delete(delete)] if delete.deleted == 1));
+    assert_matches!(&response.responses[..], [OpResponse::Delete(delete)] if delete.deleted == 1);
 }
 
 pub async fn rejections(db: AnyStore) {
@@ -82,7 +83,7 @@ pub async fn rejections(db: AnyStore) {
     }
     assert!(at(1).await.unwrap().is_compacted() && at(3).await.unwrap().is_future_revision());
     let empty_range = db.watch("b", WatchOptions::new().range_end("a")).await;
-    assert!(matches!(empty_range, Err(Error::WatchCanceled { .. })), "{empty_range:?}");
+    assert_matches!(empty_range, Err(Error::WatchCanceled { .. }));
     assert_eq!(db.get("k").await.unwrap().unwrap().mod_revision, 2);
 }
 
@@ -204,10 +205,10 @@ pub async fn typed_values(db: AnyStore) {
     assert!(error.starts_with(r#"invalid value for key "ports": invalid type: map"#), "{error}");
     assert_eq!(db.get_json("ports").await, Ok(Some(ports)));
 
-    assert!(matches!(db.update_json("ratio", |_| f64::NAN).await, Err(Error::InvalidValue { .. })));
+    assert_matches!(db.update_json("ratio", |_| f64::NAN).await, Err(Error::InvalidValue { .. }));
     let nested = BTreeMap::from([("a", vec![(1_u128, Ok::<_, ()>(Some(f32::INFINITY)))])]);
     assert!(db.put_json("ratio", &nested).await.unwrap_err().to_string().contains("cannot hold the float inf"));
-    assert!(matches!(db.put_json("ratio", &f64::NAN).await, Err(Error::InvalidValue { .. })));
+    assert_matches!(db.put_json("ratio", &f64::NAN).await, Err(Error::InvalidValue { .. }));
     assert_eq!(db.get_json::<f64>("ratio").await, Ok(None));
     let floats: Vec<_> = (0..1000).map(|number| (number > 0).then(|| f64::from(number).sin())).collect();
     db.put_json("floats", &floats).await.unwrap();

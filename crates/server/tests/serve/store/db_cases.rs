@@ -4,6 +4,7 @@ use futures::future::try_join_all;
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use quorate_client::store::*;
 use quorate_testkit::wait::WAIT_TIMEOUT;
+use std::assert_matches;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -60,7 +61,7 @@ pub async fn scopes(store: AnyStore) {
     let changes = numbers.watch(scan.revision()).await.unwrap().take(2).map_ok(pair);
     assert_eq!(changes.try_collect().await, Ok(vec![("b".into(), None), ("d".into(), Some(4))]));
     let values: Vec<_> = scan.map_ok(|entry| entry.value).collect().await;
-    assert!(matches!(&values[..], [Ok(1), Err(Error::InvalidValue { key, .. }), Ok(3)] if key == b"app/n/b"));
+    assert_matches!(&values[..], [Ok(1), Err(Error::InvalidValue { key, .. }), Ok(3)] if key == b"app/n/b");
     assert_eq!(numbers.range("b", "d").await.unwrap().map_ok(pair).try_collect().await, Ok(vec![("c".into(), 3)]));
 
     let mirror = numbers.mirror().await.unwrap();
@@ -99,7 +100,7 @@ pub async fn closure_transactions(store: AnyStore) {
         tx.delete("a");
         tx.get_json::<i64>("b").await
     });
-    assert!(matches!(failed.await, Err(Error::InvalidValue { .. })));
+    assert_matches!(failed.await, Err(Error::InvalidValue { .. }));
     assert_eq!(db.get_json("a").await, Ok(Some(-20)));
 
     // With 128 writes, the request ID does not fit.

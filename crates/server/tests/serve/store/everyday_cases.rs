@@ -3,6 +3,7 @@
 use futures::future::{join_all, try_join_all};
 use quorate_client::store::*;
 use quorate_testkit::wait::{accept_if, eventually};
+use std::assert_matches;
 use std::time::Duration;
 
 const TTL: Duration = Duration::from_secs(600);
@@ -80,11 +81,11 @@ pub async fn counters(store: AnyStore) {
     assert!(db.get("n").await.unwrap().unwrap().version < 200, "additions share writes");
 
     let outcomes = join_all([-200, i64::MAX, 1, -7].map(|amount| db.add("n", amount))).await;
-    assert!(matches!(outcomes[..], [Ok(0), Ok(i64::MAX), Err(Error::InvalidValue { .. }), Ok(_)]), "{outcomes:?}");
+    assert_matches!(outcomes[..], [Ok(0), Ok(i64::MAX), Err(Error::InvalidValue { .. }), Ok(_)], "{outcomes:?}");
     assert_eq!(db.get_json("n").await, Ok(Some(i64::MAX - 7)));
 
     db.put("text", "1.5").await.unwrap();
-    assert!(matches!(db.add("text", 1).await, Err(Error::InvalidValue { .. })));
+    assert_matches!(db.add("text", 1).await, Err(Error::InvalidValue { .. }));
     assert_eq!(db.get("text").await.unwrap().unwrap().value, "1.5");
 }
 
@@ -110,6 +111,6 @@ pub async fn many_keys(store: AnyStore) {
     let large = |key, bytes| (key, vec![0; bytes]);
     db.put_many(["a", "b", "c"].map(|key| large(key, 700_000))).await.unwrap();
     assert!(db.put_many([large("d", 1), large("e", 1_600_000)]).await.unwrap_err().is_unknown_outcome());
-    assert!(matches!(db.put_many([("f", ""), ("", "")]).await, Err(Error::InvalidArgument(_))));
+    assert_matches!(db.put_many([("f", ""), ("", "")]).await, Err(Error::InvalidArgument(_)));
     assert_eq!(db.get("f").await, Ok(None));
 }

@@ -6,6 +6,7 @@ use crate::harness;
 use futures::future::{join_all, try_join_all};
 use quorate_client::{BrowseOptions, Client, ConnectOptions, KeyspaceOptions, RestoreOptions};
 use quorate_node::{Autopilot, Keyring, KeyspaceSettings, MasterKey, Node, Retention};
+use std::assert_matches;
 use std::path::Path;
 
 use quorate_client::store::{Conditional, Db, Error, Json, Scope};
@@ -139,7 +140,7 @@ async fn data() -> Outcome {
         balances.put("ann", &rest)?;
         Ok::<_, WithdrawError>(rest)
     });
-    assert!(matches!(withdrawal.await, Err(WithdrawError::TooLittle(70))));
+    assert_matches!(withdrawal.await, Err(WithdrawError::TooLittle(70)));
 
     let workers = db.scope("workers/").json::<u16>();
     let mut ports = workers.mirror().await?;
@@ -185,7 +186,7 @@ async fn a_rate_limiter() -> Outcome {
 async fn an_idempotency_key() -> Outcome {
     let db = Node::temporary().await?.db();
     for (request_key, new_order, expected) in [("a", 1, 1), ("b", 2, 2), ("a", 3, 1)] {
-        let orders = db.scope("orders/").json::<u64>().with_ttl(Duration::from_secs(24 * 3600));
+        let orders = db.scope("orders/").json::<u64>().with_ttl(Duration::from_hours(24));
         let order = match orders.create(request_key, &new_order).await? {
             Conditional::Conflict(Some(first)) => first.value, // a repeated request gets the first one's order
             _ => new_order,

@@ -40,7 +40,7 @@ pub(super) fn open_in(builder: &Builder, file: File) -> Result<Database, Databas
     if file.metadata()?.len() == 0 {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "the database file is empty").into());
     }
-    builder.create_with_backend(PacedFile::new(FileBackend::new(file)?))
+    builder.create_with_backend(PacedFile::new(FileBackend::new(file)))
 }
 
 /// Runs a write transaction, with an fsync for every `sync_bytes` at most.
@@ -61,21 +61,21 @@ struct PacedFile<B> {
 /// Linux reports a failed write-back only once. Fsyncs therefore never overlap, and none succeeds after a failure.
 #[derive(Debug, Default)]
 struct Syncs {
-    background: Option<JoinHandle<io::Result<()>>>,
+    background: Option<JoinHandle<Result<(), BackendError>>>,
     has_failed: bool,
 }
 
 impl Syncs {
     /// Waits for the background fsync. Fails if that one or any before it has failed.
-    fn wait(&mut self) -> io::Result<()> {
+    fn wait(&mut self) -> Result<(), BackendError> {
         if self.has_failed {
-            return Err(io::Error::other("an earlier fsync failed"));
+            return Err(io::Error::other("an earlier fsync failed").into());
         }
         let Some(background) = self.background.take() else { return Ok(()) };
-        self.record(background.join().unwrap_or_else(|_| Err(io::Error::other("an fsync panicked"))))
+        self.record(background.join().unwrap_or_else(|_| Err(io::Error::other("an fsync panicked").into())))
     }
 
-    fn record(&mut self, outcome: io::Result<()>) -> io::Result<()> {
+    fn record(&mut self, outcome: Result<(), BackendError>) -> Result<(), BackendError> {
         outcome.inspect_err(|_| self.has_failed = true)
     }
 }
@@ -85,7 +85,7 @@ impl<B: StorageBackend> PacedFile<B> {
         Self { file: Arc::new(file), unsynced_bytes: AtomicUsize::new(0), syncs: Mutex::default() }
     }
 
-    fn sync_in_background(&self) -> io::Result<()> {
+    fn sync_in_background(&self) -> Result<(), BackendError> {
         let mut syncs = self.syncs.lock();
         syncs.wait()?;
         self.unsynced_bytes.store(0, Relaxed);
@@ -97,7 +97,7 @@ impl<B: StorageBackend> PacedFile<B> {
 }
 
 impl<B: StorageBackend> StorageBackend for PacedFile<B> {
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         if self.unsynced_bytes.load(Relaxed) >= UNSYNCED_BYTES_MAX.get() {
             self.sync_in_background()?;
         }
@@ -106,26 +106,26 @@ impl<B: StorageBackend> StorageBackend for PacedFile<B> {
         self.file.write(offset, data)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         let mut syncs = self.syncs.lock();
         syncs.wait()?;
         self.unsynced_bytes.store(0, Relaxed);
         syncs.record(self.file.sync_data())
     }
 
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.file.len()
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.file.read(offset, out)
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.file.set_len(len)
     }
 
-    fn close(&self) -> io::Result<()> {
+    fn close(&self) -> Result<(), BackendError> {
         let synced = self.syncs.lock().wait();
         self.file.close().and(synced)
     }
@@ -165,23 +165,23 @@ mod tests {
     struct Disk(AtomicUsize);
 
     impl StorageBackend for Disk {
-        fn sync_data(&self) -> io::Result<()> {
-            if self.0.fetch_add(1, Relaxed) == 2 { Err(io::Error::other("lost pages")) } else { Ok(()) }
+        fn sync_data(&self) -> Result<(), BackendError> {
+            if self.0.fetch_add(1, Relaxed) == 2 { Err(io::Error::other("lost pages").into()) } else { Ok(()) }
         }
 
-        fn write(&self, _: u64, _: &[u8]) -> io::Result<()> {
+        fn write(&self, _: u64, _: &[u8]) -> Result<(), BackendError> {
             Ok(())
         }
 
-        fn len(&self) -> io::Result<u64> {
+        fn len(&self) -> Result<u64, BackendError> {
             unreachable!()
         }
 
-        fn read(&self, _: u64, _: &mut [u8]) -> io::Result<()> {
+        fn read(&self, _: u64, _: &mut [u8]) -> Result<(), BackendError> {
             unreachable!()
         }
 
-        fn set_len(&self, _: u64) -> io::Result<()> {
+        fn set_len(&self, _: u64) -> Result<(), BackendError> {
             unreachable!()
         }
     }
@@ -197,7 +197,7 @@ mod tests {
         assert_eq!(file.file.0.load(Relaxed), 2);
         // The third fails in the background, and the disk would report the fourth as a success.
         write(SYNC_BYTES, || write_halves(1)).unwrap();
-        assert_eq!(file.sync_data().unwrap_err().to_string(), "lost pages");
+        assert_eq!(io::Error::from(file.sync_data().unwrap_err()).to_string(), "lost pages");
         assert!(file.sync_data().is_err());
     }
 

@@ -19,8 +19,8 @@ use crate::EngineError;
 use bytes::Bytes;
 use parking_lot::{MappedRwLockReadGuard, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use redb::{
-    Builder, CompactionError, Database, DatabaseError, Durability, ReadableDatabase, StorageBackend, TableError,
-    TableHandle,
+    Builder, CompactionError, CompactionMode, Database, DatabaseError, Durability, ReadableDatabase, ReadableTable,
+    StorageBackend, TableError, TableHandle,
 };
 use std::fs;
 use std::io;
@@ -78,7 +78,7 @@ impl RedbEngine {
         copy::remove(&dir.join(COPY_NAME))?;
         let database = match fs::symlink_metadata(&path) {
             Ok(_) => {
-                let len = path.metadata().map(|file| file.len());
+                let len = path.metadata().ok().map(|file| file.len());
                 file::open(&verifying_builder(config, len), &path).map_err(|error| open_error(&path, error))?
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -98,7 +98,7 @@ impl RedbEngine {
     /// Opens the database in `backend`, or creates one if it is empty. Error messages use `name` as the path.
     pub fn with_backend(name: &str, backend: impl StorageBackend, config: EngineConfig) -> Result<Self, EngineError> {
         let path = PathBuf::from(name);
-        let opened = verifying_builder(config, backend.len()).create_with_backend(backend);
+        let opened = verifying_builder(config, backend.len().ok()).create_with_backend(backend);
         let database = opened.map_err(|error| open_error(&path, error))?;
         Self::start(path, config, database, None)
     }
@@ -255,10 +255,10 @@ fn builder(config: EngineConfig) -> Builder {
     builder
 }
 
-/// A builder for this process's first open of a file of `len` bytes. If `len` is an error, the open reports the cause.
-fn verifying_builder(config: EngineConfig, len: io::Result<u64>) -> Builder {
+/// A builder for this process's first open of a file of `len` bytes. If `len` is unknown, the open reports the cause.
+fn verifying_builder(config: EngineConfig, len: Option<u64>) -> Builder {
     let mut builder = builder(config);
-    builder.set_check_integrity_on_open(len.is_ok_and(|len| (1..=config.check_bytes_max).contains(&len)));
+    builder.set_check_integrity_on_open(len.is_some_and(|len| (1..=config.check_bytes_max).contains(&len)));
     builder
 }
 
@@ -476,7 +476,7 @@ impl RedbEngine {
 
     /// Compacts a backend that is not a file. Blocks all reads and writes.
     fn compact_in_place(&self) -> Result<(), EngineError> {
-        match self.database_mut().as_mut().map_or(Ok(false), Database::compact) {
+        match self.database_mut().as_mut().map_or(Ok(false), |database| database.compact(CompactionMode::Balanced)) {
             Ok(_) => Ok(()),
             Err(CompactionError::Storage(error)) => Err(self.error(error.into())),
             // Unreachable in practice: every transaction holds the lock, and savepoints are never used.

@@ -95,7 +95,7 @@ impl Rows {
         let from = after_parts(from);
         let until = until.map(after_parts);
         let bounds = (Bound::Included(&from[..]), until.as_deref().map_or(Bound::Unbounded, Bound::Excluded));
-        let mut entries = self.table.range::<&[u8]>(bounds)?.peekable();
+        let mut entries = self.table.range(bounds)?.peekable();
         let mut joined = Vec::new();
         while let Some((first_key, first_value)) = entries.next().transpose()? {
             let (key, mut bytes_left) = self.layout.parse(first_key.value());
@@ -218,7 +218,7 @@ fn remove_all(table: &mut WritableRows<'_>, layout: Layout, mut keys: &[&[u8]]) 
 fn run_length(table: &WritableRows<'_>, layout: Layout, keys: &[&[u8]]) -> Result<usize, StorageError> {
     let mut passed = 0;
     let mut others = 0;
-    for entry in table.range::<&[u8]>(keys[0]..)? {
+    for entry in table.range(keys[0]..)? {
         let (entry_key, _) = entry?;
         let (row_key, _) = layout.parse(entry_key.value());
         passed += keys[passed..].iter().take_while(|key| **key <= row_key).count();
@@ -235,7 +235,7 @@ fn remove_run(table: &mut WritableRows<'_>, layout: Layout, mut keys: &[&[u8]]) 
     let (Some(&first), Some(&last)) = (keys.first(), keys.last()) else { return Ok(0) };
     let last_entry = if layout.may_split(last) { [last, &[u8::MAX; SUFFIX_BYTES]].concat() } else { last.to_vec() };
     let mut bytes = 0;
-    table.retain_in::<&[u8], _>(first..=last_entry.as_slice(), |entry_key, value| {
+    table.retain_in(first..=last_entry.as_slice(), |entry_key, value| {
         yield_if_due();
         let (row_key, bytes_left) = layout.parse(entry_key);
         keys = &keys[keys.iter().take_while(|key| **key < row_key).count()..];

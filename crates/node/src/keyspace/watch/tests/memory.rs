@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::common::budget::{Budget, Use};
+use std::assert_matches;
 
 const MIB: usize = 1 << 20;
 
@@ -120,7 +121,7 @@ async fn events_from_history_come_with_the_revision_of_the_store() {
     (0..3).for_each(|_| fixture.txn("k=1"));
     watch(&mut fixture, create("k", 2)).await;
     let message = try_next(&mut fixture.stream).await.unwrap();
-    assert!(matches!(message, WatchMessage::Events { revision, .. } if revision.get() == 2));
+    assert_matches!(message, WatchMessage::Events { revision, .. } if revision.get() == 2);
     assert_eq!(fixture.stream.details().store_revision, Some(Revision::new(4)));
 }
 
@@ -151,6 +152,6 @@ async fn events_that_do_not_fit_wait_in_history_until_there_is_memory() {
     fixture.txn(&puts(1));
     assert!(timeout(Duration::from_secs(100), fixture.stream.next()).await.is_err());
     drop(job);
-    assert!(matches!(fixture.stream.next().await, Some(WatchMessage::Events { events, .. }) if events.len() == 1));
+    assert_matches!(fixture.stream.next().await, Some(WatchMessage::Events { events, .. }) if events.len() == 1);
     assert_eq!((budget.used(Use::WatchEvents), budget.used(Use::WatchBacklog)), (0, 0));
 }

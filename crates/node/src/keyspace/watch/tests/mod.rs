@@ -11,6 +11,7 @@ use super::*;
 use bytes::Bytes;
 use expect_test::{Expect, expect};
 use quorate_core::{Change, KeyRange, KeyValue};
+use std::assert_matches;
 use std::fmt::Write as _;
 use tokio::time::{Instant, advance, timeout};
 
@@ -514,7 +515,7 @@ async fn progress_requests_that_wait_for_events_are_bounded() {
     for _ in 0..3 {
         fixture.control.request_progress();
         fixture.control.request_progress();
-        assert!(matches!(try_next(&mut fixture.stream).await, Some(WatchMessage::Events { .. })));
+        assert_matches!(try_next(&mut fixture.stream).await, Some(WatchMessage::Events { .. }));
     }
     fixture
         .check(expect![[r#"

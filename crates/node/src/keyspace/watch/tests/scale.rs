@@ -4,6 +4,7 @@ use super::super::history_scheduler::READERS;
 use super::model::Checker;
 use super::*;
 use futures::poll;
+use std::assert_matches;
 use std::task::Poll;
 
 #[tokio::test(start_paused = true)]
@@ -99,11 +100,11 @@ async fn next_yields_between_history_chunks_that_contain_events() {
         fixture.txn("a=1");
     }
     fixture.control.create(create("a", 2));
-    assert!(matches!(fixture.stream.next_ready(), Some(WatchMessage::Created { .. })));
+    assert_matches!(fixture.stream.next_ready(), Some(WatchMessage::Created { .. }));
     for _ in 0..3 {
         assert_eq!(fixture.stream.next_ready(), None, "next_ready does not read history");
         let mut call = Box::pin(fixture.stream.next());
         assert!(poll!(&mut call).is_pending());
-        assert!(matches!(poll!(&mut call), Poll::Ready(Some(WatchMessage::Events { .. }))));
+        assert_matches!(poll!(&mut call), Poll::Ready(Some(WatchMessage::Events { .. })));
     }
 }
