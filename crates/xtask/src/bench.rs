@@ -23,8 +23,13 @@ pub fn run(args: &[String]) -> Result<()> {
 }
 
 /// Builds the server and the benchmarks. Selecting only one would change the features of shared dependencies.
-pub fn build() -> Result<()> {
+fn build() -> Result<()> {
     exec(cargo().args(["build", "--locked", "--release", "--package", "quorate", "--package", "quorate-benches"]))
+}
+
+/// Builds only the benchmarks, for a server that comes from another build.
+pub fn build_without_server() -> Result<()> {
+    exec(cargo().args(["build", "--locked", "--release", "--package", "quorate-benches"]))
 }
 
 /// A program of the release build.

@@ -6,11 +6,11 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 
 use crate::cargo::{PUBLISHED, cargo, target_dir, workspace_root};
 use crate::step::{capture, exec};
-use crate::{bench, files, tools};
+use crate::{bench, files};
 
 /// The arguments of each run of `quorate-bench`. The compiler makes whatever they leave out small instead of fast. All
 /// but the first have little data, so that their loops do not outweigh the ordinary requests.
@@ -31,8 +31,8 @@ pub fn server() -> PathBuf {
 
 /// Builds the benchmarks and an instrumented server, trains it, and builds it again.
 pub fn build_server() -> Result<()> {
-    let profdata = find_profdata()?;
-    bench::build()?;
+    let profdata = fetch_profdata()?;
+    bench::build_without_server()?;
     let dir = target_dir().join("pgo");
     // Instrumented build scripts and macros write their counts to this directory, where nothing reads them.
     compile("profile-generate", &dir.join("build"))?;
@@ -69,18 +69,9 @@ fn compile(option: &str, path: &Path) -> Result<()> {
     exec(build.args(["build", "--locked", "--package", "quorate", "--profile", PUBLISHED]))
 }
 
-/// The format of the counts changes with LLVM's major version, so the tool must have the compiler's. That of rustup's
-/// `llvm-tools` always does.
-fn find_profdata() -> Result<PathBuf> {
-    let rustc = |args: [&str; 2]| capture(Command::new("rustc").current_dir(workspace_root()).args(args));
-    let libraries = rustc(["--print", "target-libdir"])?;
-    let bundled = Path::new(libraries.trim_end()).with_file_name("bin").join("llvm-profdata");
-    if bundled.is_file() {
-        return Ok(bundled);
-    }
-    let versions = rustc(["--version", "--verbose"])?;
-    let version = versions.lines().find_map(|line| line.strip_prefix("LLVM version: "));
-    let (major, _) = version.and_then(|version| version.split_once('.')).context("rustc names no LLVM version")?;
-    tools::fetch_conda_program(&format!("llvm-tools={major}"), &format!("llvm-profdata-{major}"))
-        .context("the profile-guided build needs llvm-profdata; run `rustup component add llvm-tools`")
+/// The format of the counts changes with LLVM's major version, so the tool must be the compiler's own.
+fn fetch_profdata() -> Result<PathBuf> {
+    exec(Command::new("rustup").current_dir(workspace_root()).args(["component", "add", "llvm-tools"]))?;
+    let libraries = capture(Command::new("rustc").current_dir(workspace_root()).args(["--print", "target-libdir"]))?;
+    Ok(Path::new(libraries.trim_end()).with_file_name("bin").join("llvm-profdata"))
 }

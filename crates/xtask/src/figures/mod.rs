@@ -60,7 +60,7 @@ pub fn run(args: &[String]) -> Result<()> {
     };
     ensure!(server()?.ends_with("quorate"), "the file in QUORATE_BIN must be named `quorate`");
     if no_build.is_empty() {
-        if std::env::var_os("QUORATE_BIN").is_some() { bench::build()? } else { pgo::build_server()? }
+        if std::env::var_os("QUORATE_BIN").is_some() { bench::build_without_server()? } else { pgo::build_server()? }
     }
     let mut steps = Steps::default();
     for (name, line) in selected {
