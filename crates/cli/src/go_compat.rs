@@ -9,6 +9,7 @@ use std::process::ExitStatus;
 use std::time::Duration;
 
 use quorate_interop::literal;
+use quorate_interop::printable::is_printable;
 
 /// A parse error with Go's wording.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -51,17 +52,6 @@ fn quote_char(c: char, quoted: &mut String) {
         _ if u32::from(c) < 0x1_0000 => push(quoted, format_args!("\\u{:04x}", u32::from(c))),
         _ => push(quoted, format_args!("\\U{:08x}", u32::from(c))),
     }
-}
-
-/// `strconv.IsPrint`: letters, marks, numbers, punctuation, symbols and the ASCII space.
-pub(crate) fn is_printable(c: char) -> bool {
-    if c.is_ascii() {
-        return !c.is_ascii_control();
-    }
-    // `escape_debug` uses the same categories, but escapes a leading combining mark, so prepend a letter.
-    let mut text = [b'a'; 5];
-    let len = 1 + c.encode_utf8(&mut text[1..]).len();
-    str::from_utf8(&text[..len]).is_ok_and(|text| text.escape_debug().count() == 2)
 }
 
 /// `\xNN`.

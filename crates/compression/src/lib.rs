@@ -7,6 +7,10 @@ mod libzstd;
 #[cfg_attr(test, allow(dead_code, reason = "the test only compares what it reads with zstd"))]
 mod read_only;
 
+// Cargo cannot make a dependency depend on the absence of a feature.
+#[cfg(feature = "zstd")]
+use ruzstd as _;
+
 #[doc(hidden)]
 pub use entropy::looks_random;
 #[cfg(feature = "zstd")]

@@ -2,6 +2,9 @@
 
 #[cfg(feature = "ciphers")]
 use aws_lc_rs::digest::{Context, SHA256};
+// Cargo cannot make a dependency depend on the absence of a feature.
+#[cfg(feature = "ciphers")]
+use sha2 as _;
 #[cfg(not(feature = "ciphers"))]
 use sha2::{Digest, Sha256 as Context};
 

@@ -8,4 +8,6 @@ pub mod kubernetes;
 #[doc(hidden)]
 pub mod literal;
 #[doc(hidden)]
+pub mod printable;
+#[doc(hidden)]
 pub mod srv;

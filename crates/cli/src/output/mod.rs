@@ -18,10 +18,11 @@ use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
 use clap::ValueEnum;
+use quorate_interop::printable::is_printable;
 use quorate_proto::etcdserverpb::*;
 
 use crate::error::{CliError, Exit};
-use crate::go_compat::{is_printable, quote};
+use crate::go_compat::quote;
 
 /// The output formats.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]

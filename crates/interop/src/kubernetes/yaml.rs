@@ -1,6 +1,7 @@
 //! Prints a tree as YAML, much as kubectl does. Every character that is not visible is escaped.
 
 use super::tree::Node;
+use crate::printable::is_printable;
 
 /// Indentation can make the output far larger than the input.
 const OUTPUT_BYTES_MAX: usize = 16 << 20;
@@ -90,7 +91,7 @@ fn fits_block_scalar(text: &str) -> bool {
     let body = text.trim_suffix('\n');
     body.contains('\n')
         && body.trim() == body
-        && body.chars().all(|character| matches!(character, '\n' | '\t') || is_visible(character))
+        && body.chars().all(|character| matches!(character, '\n' | '\t') || is_printable(character))
 }
 
 pub fn one_line(node: &Node) -> String {
@@ -157,20 +158,11 @@ pub fn quoted(text: &str) -> String {
             '\n' => out.push_str("\\n"),
             '\r' => out.push_str("\\r"),
             '\t' => out.push_str("\\t"),
-            _ if is_visible(character) => out.push(character),
+            _ if is_printable(character) => out.push(character),
             '\0'..='\u{ffff}' => out.push_str(&format!("\\u{:04x}", u32::from(character))),
             _ => out.push_str(&format!("\\U{:08x}", u32::from(character))),
         }
     }
     out.push('"');
     out
-}
-
-/// False for control and format characters, separators other than the space, and unassigned code points.
-fn is_visible(character: char) -> bool {
-    if character.is_ascii() {
-        return !character.is_ascii_control();
-    }
-    // `escape_debug` escapes exactly those, and also a combining mark unless it follows a letter.
-    String::from_iter(['a', character]).escape_debug().count() == 2
 }

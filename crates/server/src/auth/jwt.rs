@@ -245,8 +245,8 @@ mod tests {
             std::fs::write(&path, text).unwrap();
             path.display().to_string()
         };
-        let one = KeyPair::generate().unwrap();
-        let other = KeyPair::generate().unwrap();
+        let one = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap();
+        let other = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap();
         let one = key("one", one.serialize_pem());
         let other = key("other", other.public_key_pem());
         let blank = key("blank", "\n".to_owned());

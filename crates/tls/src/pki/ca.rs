@@ -44,7 +44,7 @@ pub(super) struct Ca {
 impl Ca {
     /// Creates a root CA that will be stored at `path`. Also returns its key as PEM.
     pub fn generate(path: PathBuf, days: Days) -> Result<(Self, String), Error> {
-        let key = rcgen::KeyPair::generate().map_err(failed)?;
+        let key = generate_key()?;
         // Distinct names let the CAs of several clusters share a trust store.
         let mut params = params_for(&format!("Quorate CA {:08x}", u32::from_be_bytes(random()?)), Vec::new())?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -138,7 +138,7 @@ impl Ca {
                 params.use_authority_key_identifier_extension = true;
             }
         }
-        let key = rcgen::KeyPair::generate().map_err(failed)?;
+        let key = generate_key()?;
         let template = params.signed_by(&key, &Issuer::new(issuer, &key)).map_err(failed)?;
         Ok((self.certify(template.der(), days)?, key.serialize_pem()))
     }
@@ -240,4 +240,9 @@ fn random<const N: usize>() -> Result<[u8; N], Error> {
     let mut bytes = [0; N];
     default_provider().secure_random.fill(&mut bytes).map_err(|_| failed("the system has no source of randomness"))?;
     Ok(bytes)
+}
+
+/// Every client supports P-256, and it is faster than rcgen's default, P-384.
+fn generate_key() -> Result<rcgen::KeyPair, Error> {
+    rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(failed)
 }

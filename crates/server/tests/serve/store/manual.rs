@@ -6,7 +6,6 @@ use crate::harness;
 use futures::future::{join_all, try_join_all};
 use quorate_client::{BrowseOptions, Client, ConnectOptions, KeyspaceOptions, RestoreOptions};
 use quorate_node::{Autopilot, Keyring, KeyspaceSettings, MasterKey, Node, Retention};
-use std::assert_matches;
 use std::path::Path;
 
 use quorate_client::store::{Conditional, Db, Error, Json, Scope};
@@ -140,7 +139,7 @@ async fn data() -> Outcome {
         balances.put("ann", &rest)?;
         Ok::<_, WithdrawError>(rest)
     });
-    assert_matches!(withdrawal.await, Err(WithdrawError::TooLittle(70)));
+    std::assert_matches!(withdrawal.await, Err(WithdrawError::TooLittle(70)));
 
     let workers = db.scope("workers/").json::<u16>();
     let mut ports = workers.mirror().await?;
