@@ -147,8 +147,7 @@ async fn a_compaction_to_a_skipped_revision_ends_at_a_readable_one() {
     let jumped_to = put(&cluster, "forced").await - 1;
     cli(&cluster, 0).run(&format!("compaction {LOST}"));
     let error = watch(&cluster, 0, KEPT, 1).await.expect_err("it is compacted");
-    assert_matches!(error, Error::WatchCompacted { compact_revision, .. } if compact_revision == jumped_to,
-        "{error:?}");
+    assert_matches!(error, Error::WatchCompacted { compact_revision, .. } if compact_revision == jumped_to);
     assert_eq!(cli(&cluster, 0).run(&format!("get k --rev {jumped_to}")), "k\nkept\n");
 }
 

@@ -37,8 +37,7 @@ async fn a_member_list_without_a_peer_url_fails_before_it_creates_anything() {
     let dir = tempfile::tempdir().unwrap();
     let members = ["a", "b"].map(|name| (name, format!("http://{}", quorate_testkit::free_address())));
     let error = Node::builder(dir.path()).name("a").initial_cluster(members).open().await.err();
-    assert_matches!(&error, Some(Error::InvalidConfig(text)) if text.contains("`NodeBuilder::peer_url`"),
-        "{error:?}");
+    assert_matches!(&error, Some(Error::InvalidConfig(text)) if text.contains("`NodeBuilder::peer_url`"));
     assert_eq!(dir.path().read_dir().unwrap().count(), 0);
 }
 
