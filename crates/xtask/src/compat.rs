@@ -13,6 +13,8 @@ use crate::{api_breaks, dependency_cache, test, tools};
 /// The commit of the latest release, 0.4.0. An upgrade from an earlier one goes through it.
 const LATEST_RELEASE: &str = "bde5180b";
 
+const TOOLCHAIN_FILE: &str = "rust-toolchain.toml";
+
 /// The crates that users depend on. The others change freely.
 const USER_CRATES: [&str; 5] = ["quorate-admin", "quorate-backup", "quorate-client", "quorate-node", "quorate-server"];
 
@@ -103,6 +105,8 @@ impl Baseline {
             exec(Command::new("tar").arg("-xf").arg(archive.path()).current_dir(&partial))?;
             std::fs::rename(partial.keep(), &source)?;
         }
+        // The release's own compiler may not be installed, and its rustdoc would write another format.
+        std::fs::copy(workspace_root().join(TOOLCHAIN_FILE), source.join(TOOLCHAIN_FILE))?;
         Ok(Self { revision: revision.to_owned(), source })
     }
 
