@@ -1,5 +1,6 @@
 //! Memory limits through cgroups, and process statistics from `/proc`.
 
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -38,6 +39,18 @@ impl MemoryGroup {
         let file = group.dir.join(limit);
         std::fs::write(&file, (u64::from(mib) << 20).to_string()).with_context(|| file.display().to_string())?;
         Ok(group)
+    }
+
+    /// Reads a program into the page cache, so that it does not count toward the limit of the cgroup that runs it.
+    ///
+    /// A debug build has over 100 MB of code. If a nearly full cgroup has to hold that, it evicts what runs next, and the
+    /// process stalls. Whether it has to would depend on what the machine did before the test.
+    ///
+    /// # Errors
+    /// When the program cannot be read.
+    pub fn exclude(program: &Path) -> Result<()> {
+        std::io::copy(&mut File::open(program)?, &mut std::io::sink())?;
+        Ok(())
     }
 
     /// Wraps `command` to run in this cgroup.

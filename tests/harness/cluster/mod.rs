@@ -368,6 +368,7 @@ impl Cluster {
         }
         let mut command = self.network.inside(member, command);
         if let Some(memory) = memory {
+            MemoryGroup::exclude(self.server.binary())?;
             command = memory.inside(&command);
         }
         self.processes.run(member, command)
