@@ -10,7 +10,7 @@ use quorate_proto::etcdserverpb::{
     WatchResponse,
 };
 use quorate_proto::mvccpb::Event;
-use quorate_testkit::wait::WAIT_TIMEOUT;
+use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
 use quorate_tests::client::{Client, bytes, prefix_end};
 use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::engine_tests;
@@ -97,7 +97,8 @@ async fn a_require_leader_watch_fails_without_a_leader_and_works_afterwards(engi
         cluster.restart(member);
     }
     cluster.wait_serving().await;
-    let (mut after, _) = Watcher::open(&client, "k/", 0).await.expect("a watch");
+    // If the same leader regains its quorum, it serves reads at once, but ends its outage only at its next check.
+    let (mut after, _) = eventually("the outage to end", async || Watcher::open(&client, "k/", 0).await).await;
     // Leave the stream idle, so that the server's periodic leader check runs.
     tokio::time::sleep(Duration::from_millis(200)).await;
     client.put("k/1", "v").await.expect("a put");
