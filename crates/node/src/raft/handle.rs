@@ -351,6 +351,11 @@ impl<H: ApplyHooks> RaftGroup<H> {
         Ok(codec::vote_response_to_pb(&response.map_err(io::Error::other)?))
     }
 
+    /// The leader before the current one, and its term.
+    pub(crate) fn former_leader(&self) -> Option<(Term, MemberId)> {
+        self.view.contact.former_leader()
+    }
+
     /// Whether the leader of `term` has begun to transfer its leadership.
     pub(crate) fn was_handed_over(&self, term: Term) -> bool {
         self.view.contact.is_transferring(term)

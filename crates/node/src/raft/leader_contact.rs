@@ -3,7 +3,8 @@
 //! Raft's state does not show this. With pre-vote, a member that loses its leader campaigns without raising its term,
 //! and keeps reporting the old leader until a peer responds.
 
-use quorate_core::Term;
+use parking_lot::Mutex;
+use quorate_core::{MemberId, Term};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -19,6 +20,7 @@ pub(super) struct LeaderContact {
     commit_index: Arc<AtomicU64>,
     /// The latest term whose leader has begun to transfer its leadership.
     transferred_term: Arc<AtomicU64>,
+    former_leader: Arc<Mutex<Option<(Term, MemberId)>>>,
 }
 
 impl LeaderContact {
@@ -28,6 +30,7 @@ impl LeaderContact {
             last: Arc::default(),
             commit_index: Arc::default(),
             transferred_term: Arc::default(),
+            former_leader: Arc::default(),
         }
     }
 
@@ -50,6 +53,17 @@ impl LeaderContact {
 
     pub fn is_transferring(&self, term: Term) -> bool {
         self.transferred_term.load(Ordering::Relaxed) == term.get()
+    }
+
+    /// Records that `leader` no longer leads in `term`. One that was only remembered from before the start is ignored.
+    pub fn record_end(&self, term: Term, leader: MemberId) {
+        if self.ago().is_some() {
+            *self.former_leader.lock() = Some((term, leader));
+        }
+    }
+
+    pub fn former_leader(&self) -> Option<(Term, MemberId)> {
+        *self.former_leader.lock()
     }
 
     /// The time since the last contact, or `None` if there was none.

@@ -45,6 +45,11 @@ impl RoleWatcher {
             let role = read_role(&self.metrics.borrow_watched(), self.replica);
             self.sender.send_if_modified(|current| {
                 let changed = *current != role;
+                if let Some(former) = current.leader
+                    && (current.term, current.leader) != (role.term, role.leader)
+                {
+                    self.contact.record_end(current.term, former);
+                }
                 if changed && role.leader.is_some() {
                     self.contact.record();
                 }

@@ -31,6 +31,18 @@ fn a_write_succeeds_soon_after_the_leader_dies() {
 }
 
 #[test]
+fn an_election_has_its_reason_if_the_first_leader_dies_at_once() {
+    let mut cluster = Cluster::start(3, config());
+    let leader = cluster.leader();
+    cluster.machines[leader].kill();
+    cluster.run_for(FAILOVER_MAX);
+    let told =
+        cluster.call((leader + 1) % 3, |node| async move { node.recent_events(&Default::default(), true).await });
+    let elections: Vec<_> = told.unwrap().events.into_iter().filter(|event| event.kind == "election").collect();
+    assert!(elections.last().unwrap().message.contains("is the leader, because"), "{elections:?}");
+}
+
+#[test]
 fn the_wait_for_memory_counts_towards_the_timeout_of_a_write() {
     let mut cluster = Cluster::start(3, quorate_node::Config { inflight_bytes_max: 64 << 10, ..config() });
     let follower = (cluster.leader() + 1) % 3;

@@ -59,11 +59,11 @@ impl ReplicaWatch {
     fn observe_leader(&mut self, group: &Group) {
         let role = group.role();
         let Some(leader) = role.leader else { return };
-        let previous = self.leadership.replace((role.term, leader));
-        if previous == self.leadership || !role.is_leader {
+        if self.leadership.replace((role.term, leader)) == self.leadership || !role.is_leader {
             return;
         }
-        let reason = match previous {
+        // The former leader may have come and gone between two samples.
+        let reason = match group.raft.former_leader() {
             None => String::new(),
             Some((_, old)) if old == leader => " again".to_owned(),
             Some((term, old)) if group.raft.was_handed_over(term) => {
