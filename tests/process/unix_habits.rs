@@ -201,6 +201,17 @@ mod slow {
     use super::*;
 
     #[test]
+    fn a_load_test_reports_its_results_if_the_clean_up_fails() {
+        let Some(home) = with_member() else { return };
+        home.run("quorate role add load && quorate role grant-permission load readwrite --prefix /");
+        home.run("quorate user add load:pw && quorate user grant-role load load");
+        home.run("quorate user add root:pw && quorate auth enable");
+        let check = "quorate --user load:pw --command-timeout 2m check datascale --auto-defrag >result";
+        home.fails(check, "permission denied");
+        assert!(home.run("cat result").contains("Approximate system memory used"));
+    }
+
+    #[test]
     fn a_mirror_waits_out_an_outage_and_prunes_what_it_missed() {
         let Some(mut home) = with_member() else { return };
         start_member(&mut home, 2);

@@ -113,19 +113,20 @@ struct LoadReport {
 }
 
 impl LoadReport {
-    /// Runs `clean_up` until the next signal, and fails if the test was interrupted.
+    /// Runs `clean_up` until the next signal, and fails if the test was interrupted. Otherwise returns how `clean_up`
+    /// ended, because the results hold even if it failed.
     async fn finish(
         &self,
         prefix: &str,
         clean_up: impl Future<Output = Result<(), CliError>>,
         signals: &mut Signals,
-    ) -> Result<(), CliError> {
+    ) -> Result<Result<(), CliError>, CliError> {
         let interrupted = |outcome: &str| Err(CliError::new(Exit::Interrupted, format!("interrupted: {outcome}")));
-        tokio::select! {
-            cleaned = clean_up => cleaned?,
-            () = signals.next() => return interrupted(&format!("test keys may remain under {prefix:?}")),
-        }
-        if self.is_interrupted { interrupted("the test keys are deleted") } else { Ok(()) }
+        let cleaned = tokio::select! {
+            cleaned = clean_up => cleaned,
+            () = signals.next() => return interrupted(&leftovers(prefix)),
+        };
+        if self.is_interrupted { cleaned.and(interrupted("the test keys are deleted")) } else { Ok(cleaned) }
     }
 
     fn per_second(&self) -> f64 {
@@ -159,7 +160,7 @@ pub async fn perf(PerfArgs { prefix, common }: PerfArgs, context: &Context) -> R
     let workload = common.load.perf();
     let mut signals = Signals::new()?;
     let report = write(&client, &prefix, workload, &mut signals).await;
-    report.finish(&prefix, clean_up(&client, &prefix, &common, context), &mut signals).await?;
+    let cleaned = report.finish(&prefix, clean_up(&client, &prefix, &common, context), &mut signals).await?;
     let mut passed = report.errors.is_empty();
     if !passed {
         print_line("FAIL: too many errors")?;
@@ -190,6 +191,7 @@ pub async fn perf(PerfArgs { prefix, common }: PerfArgs, context: &Context) -> R
         passed &= is_ok;
         print_line(if is_ok { format!("PASS: {good} {value}") } else { format!("FAIL: {bad} {value}") })?;
     }
+    cleaned?;
     print_line(if passed { "PASS" } else { "FAIL" })?;
     if passed { Ok(()) } else { Err(CliError::silent(Exit::Error)) }
 }
@@ -212,16 +214,21 @@ pub async fn datascale(DatascaleArgs { prefix, common }: DatascaleArgs, context:
     let mut signals = Signals::new()?;
     let report = write(&client, &prefix, workload, &mut signals).await;
     let after = resident_bytes(&client, &endpoint).await;
-    report.finish(&prefix, clean_up(&client, &prefix, &common, context), &mut signals).await?;
+    let cleaned = report.finish(&prefix, clean_up(&client, &prefix, &common, context), &mut signals).await?;
     if !report.errors.is_empty() {
         print_line("FAIL: too many errors")?;
         for error in report.error_lines() {
             print_line(error)?;
         }
-        return Err(CliError::silent(Exit::Error));
+        return cleaned.and(Err(CliError::silent(Exit::Error)));
     }
     let used = after?.saturating_sub(before) as f64 / f64::from(1 << 20);
-    print_line(format_args!("PASS: Approximate system memory used : {used:.2} MB."))
+    print_line(format_args!("PASS: Approximate system memory used : {used:.2} MB."))?;
+    cleaned
+}
+
+fn leftovers(prefix: &str) -> String {
+    format!("test keys may remain under {prefix:?}")
 }
 
 /// The test deletes its prefix afterwards, so the prefix must not hold existing keys.
@@ -304,7 +311,6 @@ async fn clean_up(client: &Client, prefix: &str, common: &CommonArgs, context: &
     if found.kvs.is_empty() {
         return Ok(());
     }
-    // Cleanup can be slow, and a timeout here would discard the test results.
     let client = context.long_running_client(client).await?;
     let mut range_end = prefix.as_bytes().to_vec();
     // UTF-8 never contains 0xff, so this cannot overflow.
@@ -312,7 +318,8 @@ async fn clean_up(client: &Client, prefix: &str, common: &CommonArgs, context: &
         *last += 1;
     }
     let delete = DeleteRangeRequest { key: prefix.to_owned().into(), range_end: range_end.into(), prev_kv: false };
-    let deleted = client.kv().delete_range(delete).await?;
+    let deleted = client.kv().delete_range(delete).await;
+    let deleted = deleted.map_err(|error| CliError::failed(format!("{}: {}", leftovers(prefix), describe(&error))))?;
     if common.auto_compact {
         let revision = deleted.header.map_or(0, |header| header.revision);
         let compact = CompactionRequest { revision, physical: true };
