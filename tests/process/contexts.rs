@@ -126,6 +126,11 @@ fn contexts_are_added_selected_and_removed() {
         128,
         &format!("{first}\nQUORATE_KEYSPACE=x\n"),
     );
+    user.expect(
+        &format!("--context a --endpoints {second} {options}"),
+        128,
+        &format!("{second}\nQUORATE_KEYSPACE=team\n"),
+    );
     user.expect(&format!("QUORATE_CONTEXT=none {options}"), 128, "ENDPOINTS=127.0.0.1:2379\n");
     user.expect("context remove b", 0, "removed");
     user.expect(options, 128, "ENDPOINTS=127.0.0.1:2379\n");

@@ -151,18 +151,26 @@ pub fn apply(context: &mut Context, usage: Use) -> Result<(), CliError> {
             (name, saved)
         }
     };
+    // Unlike a credential, the keyspace applies at other endpoints too, or a write would go to the default one.
+    let keeps_keyspace = context.has_flag("context") && !context.has_flag("keyspace") && saved.keyspace.is_some();
     if has_endpoints {
         let are_endpoints_typed = context.has_flag("endpoints") || context.has_flag("discovery-srv");
         match saved.own_endpoints(&context.options.endpoints).filter(|_| !context.uses_discovery()) {
             Some(own) => saved.endpoints = own,
             None if context.has_flag("context") && !are_endpoints_typed => context.ignore_inherited_cluster(),
             None => {
-                eprintln!("Warning: context {name:?} is not used, because a flag or a variable names other endpoints");
+                let except = if keeps_keyspace { " except for its keyspace" } else { "" };
+                eprintln!(
+                    "Warning: context {name:?} is not used{except}, because a flag or a variable names other endpoints"
+                );
+                if keeps_keyspace {
+                    context.options.keyspace = saved.keyspace;
+                }
                 return Ok(());
             }
         }
     }
-    if context.has_flag("context") && !context.has_flag("keyspace") && saved.keyspace.is_some() {
+    if keeps_keyspace {
         context.options.keyspace = None;
     }
     saved.insecure_skip_tls_verify &= !context.is_given("insecure-skip-tls-verify");
