@@ -1,6 +1,6 @@
 //! `quorate recover` with an encrypted archive as a source.
 
-use quorate_testkit::wait::eventually;
+use quorate_testkit::wait::{accept_if, eventually};
 
 use super::keyspaces::{read, write};
 use super::timelines::copy_directory;
@@ -92,6 +92,20 @@ async fn a_restore_asks_before_it_replaces_keys_or_chooses_between_clusters() {
 
 mod slow {
     use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_snapshot_of_an_empty_replacement_fails_without_a_command_timeout() {
+        let Some(archive) = Archive::new() else { return };
+        let mut cluster = archive.start_encrypted(1).await;
+        archive.write_all(&cluster, &["default"], "first").await;
+        lose_all_volumes(&mut cluster).await;
+        let mut save = Quorate::find().unwrap().command();
+        save.args(["--endpoints", &cluster.endpoint(0), "snapshot", "save"]).arg(cluster.dir().join("empty.db"));
+        // A busy machine can also miss the default dial timeout.
+        let mut stderr = || String::from_utf8(save.output().unwrap().stderr).unwrap();
+        eventually("the refusal", async || accept_if(stderr(), |error| error.contains(LOST))).await;
+        assert!(!cluster.dir().join("empty.db").exists());
+    }
 
     /// Patroni rejects a cluster whose term has fallen under the same ID.
     #[tokio::test(flavor = "multi_thread")]

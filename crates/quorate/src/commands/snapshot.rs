@@ -28,6 +28,7 @@ use quorate_crypto::Keyring;
 use quorate_os::files::{copy_owner, open_stream};
 use quorate_proto::etcdserverpb::*;
 use quorate_proto::quorate_v1::{MemberReportRequest, MemberReportResponse};
+use quorate_proto::state::REPLACES_LOST_CLUSTER;
 use quorate_server::offline::{self, RestorePurpose, RestoreRequest, Restored};
 
 use super::revision_bump::BumpArgs;
@@ -296,9 +297,7 @@ fn chunks<'a>(patient_client: &'a Client, client: &'a Client) -> Chunks<'a> {
         let stream = tokio::select! {
             biased;
             stream = maintenance.snapshot(SnapshotRequest {}) => stream.map_err(|error| describe(&error))?,
-            error = until_unreachable(client) => {
-                return Err(format!("the member stopped responding before it sent the snapshot: {}", describe(&error)));
-            }
+            reason = until_hopeless(client) => return Err(reason),
         };
         Ok(stream.map_err(|status| match status.source() {
             Some(cause) => format!("the connection to the member was lost during the download: {}", root_cause(cause)),
@@ -308,14 +307,22 @@ fn chunks<'a>(patient_client: &'a Client, client: &'a Client) -> Chunks<'a> {
     open.try_flatten_stream().boxed_local()
 }
 
-async fn until_unreachable(client: &Client) -> quorate_client::Error {
+/// Returns the reason once the member will send no snapshot until an operator acts.
+async fn until_hopeless(client: &Client) -> String {
     loop {
         tokio::time::sleep(PROBE_INTERVAL).await;
-        // Any other error is a response.
-        if let Err(error) = client.maintenance().status(StatusRequest {}).await
-            && matches!(error.code(), Some(Code::Unavailable | Code::DeadlineExceeded))
-        {
-            return error;
+        match client.maintenance().status(StatusRequest {}).await {
+            Ok(status) => {
+                if let Some(refusal) = status.errors.into_iter().find(|error| error.starts_with(REPLACES_LOST_CLUSTER))
+                {
+                    return refusal;
+                }
+            }
+            Err(error) if matches!(error.code(), Some(Code::Unavailable | Code::DeadlineExceeded)) => {
+                return format!("the member stopped responding before it sent the snapshot: {}", describe(&error));
+            }
+            // Any other error is a response.
+            Err(_) => {}
         }
     }
 }
