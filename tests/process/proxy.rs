@@ -135,6 +135,17 @@ async fn namespacing_matches_etcds_proxy() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn status_tells_that_it_has_not_checked_the_members_behind_a_proxy() {
+    let Some(quorate) = Quorate::find() else { return };
+    let Some(cluster) = Cluster::start(ClusterSpec::new(1)).await else { return };
+    let proxy = Proxy::start(quorate.binary(), cluster.dir(), &cluster.endpoints(), "grpc-proxy start --namespace n/");
+    proxy.client().await.put("k", "v", None).await.unwrap();
+    let output = quorate.output(&["status", &format!("--endpoints={}", proxy.address)]);
+    let status = String::from_utf8(output.stdout).unwrap();
+    assert!(status.contains("0 of 1 voters up, 1 not checked"), "{status}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn watches_leases_locks_and_elections_stay_in_their_namespace() {
     let Some(quorate) = Quorate::find() else { return };
     let Some(cluster) = Cluster::start(ClusterSpec::new(1)).await else { return };

@@ -37,8 +37,11 @@ fn summary(status: &Status) -> Vec<String> {
     }
     let values = &assessment.measurements;
     let quorum = if observation.quorum_error.is_some() { ", no quorum" } else { "" };
+    let unchecked = observation.members.iter().filter(|member| member.liveness == Liveness::Unknown).count();
+    let unchecked = if unchecked > 0 { format!(", {unchecked} not checked") } else { String::new() };
     let voters = format!("{} of {} voters up", values.voters_up, values.voters);
-    lines.extend(field("Status:", &format!("{}, {voters}{quorum}{}", assessment.severity, impact(assessment))));
+    let (severity, impact) = (assessment.severity, impact(assessment));
+    lines.extend(field("Status:", &format!("{severity}, {voters}{quorum}{unchecked}{impact}")));
     for (index, sentence) in status.since.sentences().iter().enumerate() {
         lines.extend(field(if index == 0 { "Since:" } else { "" }, sentence));
     }
