@@ -83,7 +83,7 @@ pub fn merge(settings: &mut Settings, path: &str, others: Vec<Given>) -> Result<
         let names = ignored.join(", ");
         settings
             .warnings
-            .push(format!("{path} overrides all flags and environment variables, as in etcd; ignoring {names}"));
+            .push(format!("{path} overrides flags and environment variables, as in etcd; ignoring {names}"));
     }
     Ok(())
 }

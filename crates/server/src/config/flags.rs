@@ -206,7 +206,7 @@ pub const FLAGS: &[Flag] = &[
         "0",
         Integer,
         Member,
-        "Raise the NOSPACE alarm at this data size; 0 uses the available disk space, negative disables the quota",
+        "Raise the NOSPACE alarm at this data size; 0 uses the available disk space, negative disables the quota and the alarm's memory limits",
     ),
     used(
         "alarm-sticky",
@@ -228,7 +228,7 @@ pub const FLAGS: &[Flag] = &[
         "4294967295",
         Integer,
         Member,
-        "Maximum concurrent streams per connection; clients queue further calls. 0 means no limit",
+        "Maximum concurrent streams per connection, if below the member's own limit; clients queue further calls. 0 means that limit",
     ),
     used(
         "grpc-keepalive-interval",

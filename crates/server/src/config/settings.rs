@@ -484,7 +484,7 @@ mod tests {
             assert_eq!(
                 settings.warnings,
                 [format!(
-                    "{path} overrides all flags and environment variables, as in etcd; ignoring --name, ETCD_DATA_DIR"
+                    "{path} overrides flags and environment variables, as in etcd; ignoring --name, ETCD_DATA_DIR"
                 )]
             );
         }

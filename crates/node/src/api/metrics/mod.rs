@@ -103,7 +103,11 @@ fn encryption(running: &Running, out: &mut Scrape) {
 fn trash(running: &Running, out: &mut Scrape) {
     let catalog = running.fleet.catalog().unwrap_or_default();
     let trash = &running.fleet.trash;
-    out.gauge("quorate_trash_entries", "Replicas in this member's trash.", trash.count_recovered(&catalog));
+    out.gauge(
+        "quorate_trash_entries",
+        "Replicas in this member's trash, without those of deleted keyspaces.",
+        trash.count_recovered(&catalog),
+    );
 }
 
 fn scrubber(running: &Running, out: &mut Scrape) {

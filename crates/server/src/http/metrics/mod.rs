@@ -67,7 +67,7 @@ pub fn scrape(shared: &SharedState) -> Scrape {
         backup::add(&mut out, &report());
     }
     backup::add_keyspaces(&mut out, shared);
-    let help = "Calls forwarded to another member, because their keyspace has no replica here.";
+    let help = "Calls forwarded to another member, because their keyspace has no replica here that can serve them.";
     out.counter("quorate_keyspace_forwarded_total", help, &shared.metrics.forwarded);
     listeners(&mut out, &shared.security, false);
     out
