@@ -138,7 +138,8 @@ async fn namespacing_matches_etcds_proxy() {
 async fn status_tells_that_it_has_not_checked_the_members_behind_a_proxy() {
     let Some(quorate) = Quorate::find() else { return };
     let Some(cluster) = Cluster::start(ClusterSpec::new(1)).await else { return };
-    let proxy = Proxy::start(quorate.binary(), cluster.dir(), &cluster.endpoints(), "grpc-proxy start --namespace n/");
+    let line = "grpc-proxy start --advertise-client-url HERE";
+    let proxy = Proxy::start(quorate.binary(), cluster.dir(), &cluster.endpoints(), line);
     proxy.client().await.put("k", "v", None).await.unwrap();
     let output = quorate.output(&["status", &format!("--endpoints={}", proxy.address)]);
     let status = String::from_utf8(output.stdout).unwrap();

@@ -100,7 +100,8 @@ mod slow {
         archive.write_all(&cluster, &["default"], "first").await;
         lose_all_volumes(&mut cluster).await;
         let mut save = Quorate::find().unwrap().command();
-        save.args(["--endpoints", &cluster.endpoint(0), "snapshot", "save"]).arg(cluster.dir().join("empty.db"));
+        save.args(["--endpoints", &cluster.endpoint(0), "snapshot", "save", "--allow-plaintext"]);
+        save.arg(cluster.dir().join("empty.db"));
         // A busy machine can also miss the default dial timeout.
         let mut stderr = || String::from_utf8(save.output().unwrap().stderr).unwrap();
         eventually("the refusal", async || accept_if(stderr(), |error| error.contains(LOST))).await;
