@@ -316,14 +316,8 @@ def test_lag_under_a_write_benchmark(etcd, daemons, work, report):
     benchmark = run(QUORATE, "--endpoints", ETCD, "--command-timeout=60s", "check", "perf", "--load=l", check=False)
     throughput = re.search(r"\d+ writes/s", benchmark.stdout)
     assert throughput, benchmark
-
-    def is_deleted(endpoints):
-        remaining = ("get", "--prefix", "--limit=1", "--keys-only", "/etcdctl-check-perf/")
-        found = run(QUORATE, "--endpoints", endpoints, *remaining, check=False)
-        return found.returncode == 0 and not found.stdout.strip()
-
     # etcd answers nothing while it deletes, and a cutover does not wait out an outage.
-    wait_for("the delete on the source", lambda: is_deleted(ETCD), timeout=300)
-    wait_for("the delete on the target", lambda: is_deleted(TARGET), timeout=300)
+    verified_empty = "Verified all 0 keys"
+    wait_for("the verification of the delete", lambda: follower.output().count(verified_empty) > 1, timeout=600)
     seconds = cut_over(follower)
     report(f"{throughput[0]}: cutover {seconds:.1f} s, {peak_lag(follower)}")

@@ -182,6 +182,21 @@ mod slow {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
+    async fn a_bulk_delete_is_verified_by_the_keys_that_remain() {
+        let Some([_, etcd]) = etcd_versions() else { return };
+        let (source, target) = tokio::join!(Cluster::start(&etcd, 1, &[]), Cluster::quorate(1));
+        for batch in 0..100 {
+            put_all(&source.client, (0..100).map(|number| format!("gone/{batch}/{number}")), 0).await;
+        }
+        put_all(&source.client, (0..7).map(|number| format!("kept/{number}")), 0).await;
+        let migrate = Migrate::new(&source, &target);
+        let follower = migrate.follow();
+        source.client.delete("gone/", DeleteOptions::new().prefix()).await.unwrap();
+        wait_for_output(&follower, "Verified all 7 keys");
+        assert_same(&source.client, &target.client).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
     async fn whatever_the_source_accepts_fits_the_same_request_limit() {
         let Some([_, etcd]) = etcd_versions() else { return };
         let quorate = quorate_testkit::Server::find().unwrap();

@@ -27,6 +27,10 @@ const PASS_INTERVAL: Duration = Duration::from_millis(200);
 /// The most reads of changed keys in flight.
 const READS_MAX: usize = 64;
 
+/// Fewer changed keys are always compared one by one.
+const BULK_KEYS_MIN: usize = 10_000;
+const COUNT_INTERVAL: Duration = Duration::from_secs(1);
+
 /// Advances [`Migration::verified`], and fails at the first difference.
 pub async fn verify(migration: &Migration) -> Result<!> {
     let retries = Retries::new(&migration.target.reporter);
@@ -34,11 +38,37 @@ pub async fn verify(migration: &Migration) -> Result<!> {
         let revision = migration.applied.get();
         let changed = migration.changed.lock().replace(BTreeSet::new());
         match changed {
-            Some(keys) => compare_changed(migration, keys, &retries).await?,
+            Some(keys) => {
+                let count = keys.len();
+                tokio::select! {
+                    biased;
+                    outcome = until_full_pass_is_shorter(migration, count, &retries) => {
+                        outcome?;
+                        *migration.changed.lock() = None;
+                        continue;
+                    }
+                    outcome = compare_changed(migration, keys, &retries) => outcome?,
+                }
+            }
             None => compare_all(migration, &retries).await?,
         }
         migration.verified.set(revision);
         sleep(PASS_INTERVAL).await;
+    }
+}
+
+/// Returns once the `taken` keys and those that changed since outnumber all keys, as after a bulk delete. From then on,
+/// each read is slow on etcd 3.4, so comparing them one by one would stall the source for hours.
+async fn until_full_pass_is_shorter(migration: &Migration, taken: usize, retries: &Retries) -> Result<()> {
+    loop {
+        let Some(changed) = migration.changed.lock().as_ref().map(|keys| taken + keys.len()) else { return Ok(()) };
+        if changed >= BULK_KEYS_MIN
+            && let Some(all) = retries.tolerate(migration.target.count(FIRST_KEY, FIRST_KEY, 0).await)?
+            && all <= changed as i64
+        {
+            return Ok(());
+        }
+        sleep(COUNT_INTERVAL).await;
     }
 }
 
