@@ -193,6 +193,8 @@ mod slow {
         let follower = migrate.follow();
         source.client.delete("gone/", DeleteOptions::new().prefix()).await.unwrap();
         wait_for_output(&follower, "Verified all 7 keys");
+        migrate.expect(&["--cutover"], 0, "Cutover complete");
+        expect_exit(&follower, 0, "Cutover complete");
         assert_same(&source.client, &target.client).await;
     }
 
