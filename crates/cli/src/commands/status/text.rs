@@ -40,7 +40,8 @@ fn summary(status: &Status) -> Vec<String> {
     let unchecked = observation.members.iter().filter(|member| member.liveness == Liveness::Unknown).count();
     let unchecked = if unchecked > 0 { format!(", {unchecked} not checked") } else { String::new() };
     let voters = format!("{} of {} voters up", values.voters_up, values.voters);
-    let (severity, impact) = (assessment.severity, impact(assessment));
+    let severity = assessment.severity;
+    let impact = impact(assessment);
     lines.extend(field("Status:", &format!("{severity}, {voters}{quorum}{unchecked}{impact}")));
     for (index, sentence) in status.since.sentences().iter().enumerate() {
         lines.extend(field(if index == 0 { "Since:" } else { "" }, sentence));
