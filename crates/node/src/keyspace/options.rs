@@ -60,7 +60,7 @@ pub(crate) fn maintenance_options(config: &Config, resources: &Resources) -> Mai
     MaintenanceOptions {
         flush_interval: config.flush_interval,
         flush_bytes: FLUSH_BYTES,
-        flush_turns: resources.flush_turns.clone(),
+        turns: resources.turns.clone(),
         write_back_bytes_min: config.tail_bytes_max / WRITE_BACK_FRACTION,
         quiet: config.flush_interval.min(IDLE_FLUSH_DELAY),
         compaction_batch: config.compaction_batch,

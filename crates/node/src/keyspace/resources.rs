@@ -1,7 +1,7 @@
 //! The limits that a member's keyspaces share.
 
 use super::long_read::{self, ReadPermit};
-use super::maintenance::FlushTurns;
+use super::maintenance::Turns;
 use super::proposal_charge;
 use crate::common::budget::{Budget, Use, usable_bytes};
 use crate::common::config::Config;
@@ -22,9 +22,9 @@ pub(crate) struct Resources {
     /// For what the keyspace's clients hold. Even the default keyspace has only a share of that.
     pub client_budget: Budget,
     pub record_cache: Arc<SharedCache>,
-    pub flush_turns: FlushTurns,
+    pub turns: Turns,
     /// The default keyspace has turns of its own, so it never waits for these.
-    named_flush_turns: FlushTurns,
+    named_turns: Turns,
 }
 
 impl Resources {
@@ -47,8 +47,8 @@ impl Resources {
             client_budget: budget.keyspace(keyspace),
             budget,
             record_cache: SharedCache::new(config.record_cache_bytes),
-            flush_turns: FlushTurns::default(),
-            named_flush_turns: FlushTurns::default(),
+            turns: Turns::default(),
+            named_turns: Turns::default(),
         }
     }
 
@@ -65,8 +65,8 @@ impl Resources {
             budget: self.budget.keyspace(keyspace),
             client_budget: self.budget.keyspace(keyspace),
             record_cache: self.record_cache.clone(),
-            flush_turns: self.named_flush_turns.clone(),
-            named_flush_turns: self.named_flush_turns.clone(),
+            turns: self.named_turns.clone(),
+            named_turns: self.named_turns.clone(),
         }
     }
 }

@@ -52,6 +52,11 @@ impl Store {
         self.persistence.lock().state.compression.dictionary_ids().count()
     }
 
+    /// Whether the next [`Store::compression_step`] trains a dictionary. Waits for the running maintenance step.
+    pub fn is_training_due(&self) -> bool {
+        self.persistence.lock().trainer.is_due()
+    }
+
     /// Trains a dictionary if one is due, or else converts about a megabyte of records. Blocks on disk I/O.
     pub fn compression_step(&self) -> Result<Progress> {
         let mut persistence = self.persistence.lock();

@@ -106,6 +106,10 @@ impl Trainer {
         }
     }
 
+    pub fn is_due(&self) -> bool {
+        self.due.is_some()
+    }
+
     /// Returns the training that is due, and starts a window to measure its result.
     pub fn take_due(&mut self) -> Option<Training> {
         let training = self.due.take()?;

@@ -125,17 +125,18 @@ impl Compactor {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
-    use crate::keyspace::maintenance::FlushTurns;
+    use crate::keyspace::maintenance::Turns;
     use quorate_core::{Change, Delta, GroupId, LeaseId, Record, Rev};
     use quorate_storage::engine::MemoryEngine;
     use quorate_storage::{Applied, StoreConfig};
 
     /// Writes a new key, and with `compacts` compacts everything before it.
-    fn put(store: &Store, compacts: bool) {
+    pub fn put(store: &Store, value: &str, compacts: bool) {
         let revision = store.revision().next();
-        let change = Change::Put { create_revision: revision, version: 1, lease: LeaseId::NONE, value: "v".into() };
+        let value = value.to_owned().into();
+        let change = Change::Put { create_revision: revision, version: 1, lease: LeaseId::NONE, value };
         let record =
             Record { rev: Rev::new(revision, 0), key: revision.get().to_string().into(), change, replaces: None };
         let delta = Delta { records: vec![record], compacted: compacts.then(|| store.revision()), ..Delta::default() };
@@ -151,7 +152,7 @@ mod tests {
         let options = MaintenanceOptions {
             flush_interval: Duration::ZERO,
             flush_bytes: 0,
-            flush_turns: FlushTurns::default(),
+            turns: Turns::default(),
             quiet: Duration::ZERO,
             write_back_bytes_min: 0,
             compaction_batch: 100,
@@ -160,9 +161,9 @@ mod tests {
         };
         let mut compactor = Compactor::new(store.clone(), &options, Instant::now());
         assert!(!compactor.gives_way_to_writes(), "nothing is written");
-        put(&store, false);
+        put(&store, "v", false);
         let gives_way_after_put = |compactor: &mut Compactor, compacts| {
-            put(&store, compacts);
+            put(&store, "v", compacts);
             compactor.note_compactions();
             compactor.gives_way_to_writes()
         };

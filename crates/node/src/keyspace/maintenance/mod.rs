@@ -7,12 +7,12 @@ mod compactor;
 mod compressor;
 mod defragmenter;
 mod disk_capacity;
-mod flush_turns;
 mod space_monitor;
 pub(super) mod state_size;
+mod turns;
 mod write_back;
 
-pub(crate) use flush_turns::FlushTurns;
+pub(crate) use turns::Turns;
 pub(super) use write_back::WRITE_BACK_BYTES;
 
 use crate::common::DISK_FULL_BACKOFF;
@@ -45,7 +45,7 @@ const QUIESCENT_INTERVAL: Duration = Duration::from_secs(20);
 pub(crate) struct MaintenanceOptions {
     pub flush_interval: Duration,
     pub flush_bytes: usize,
-    pub flush_turns: FlushTurns,
+    pub turns: Turns,
     /// Unflushed changes are also flushed once nothing has been applied for this long.
     pub quiet: Duration,
     /// A write buffer smaller than this waits for the next flush. Large batches cost the engine less, and buffered
@@ -81,7 +81,7 @@ impl Maintenance {
             liveness: group.raft.liveness(),
             space: SpaceMonitor::new(group, wal.clone()),
             compactor: Compactor::new(group.state.store.clone(), &options, now),
-            compressor: Compressor::new(group, wal),
+            compressor: Compressor::new(group, wal, options.turns.clone()),
             write_back: WriteBack::new(group.state.clone(), options, now),
             durable_index: 0,
             last_sweep: now,

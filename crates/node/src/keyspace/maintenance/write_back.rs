@@ -87,7 +87,7 @@ impl WriteBack {
     pub(super) fn step(&mut self, space: &SpaceMonitor) -> Result<Option<u64>, StorageError> {
         let is_time = self.turn.is_none() && Instant::now() >= self.next_periodic_flush();
         if is_time && (self.has_changes() || self.wants_checkpoint()) {
-            self.turn = Some(self.options.flush_turns.take(self.options.quiet / TURNS_PER_QUIET_PERIOD));
+            self.turn = Some(self.options.turns.take_flush(self.options.quiet / TURNS_PER_QUIET_PERIOD));
         }
         self.write_back(space)?;
         if !self.flush_is_due(space) {
