@@ -17,8 +17,9 @@ use crate::figure::{self, Figure, QUORATE};
 use crate::fleet::{CREATIONS_MAX, Fleet, SETTLE};
 
 const VALUE: Bytes = Bytes::from_static(&[7; 500]);
-/// The calls in flight with which the best throughput is looked for.
-const CLIENT_COUNTS: [usize; 2] = [256, 1024];
+/// The calls in flight with which the best throughput is looked for. Larger batches raise it, and with 100 keyspaces the
+/// last is about the most that a member never rejects.
+const CLIENT_COUNTS: [usize; 3] = [256, 1024, 3072];
 const OPEN_CALLS_MAX: usize = 50_000;
 /// Each member's share of a core during the overload. Otherwise, the members would leave this program too little CPU to
 /// send more than they can carry.
