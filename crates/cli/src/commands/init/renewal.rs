@@ -20,11 +20,7 @@ pub fn renew_everywhere<T>(pki: &Path, renew: impl FnOnce() -> Result<T, CliErro
     let mut links = links(&json_file::read(&plan)?);
     links.retain(|(_, target)| pki.join(target).exists());
     for (name, target) in &links {
-        let link = pki.join(name);
-        // With a key beside it, the file is a certificate that the user has issued since.
-        if !link.is_symlink() && !link.with_extension("key").exists() {
-            relink(&link, target).map_err(failed(&link))?;
-        }
+        restore_link(pki, name, target).map_err(failed(&pki.join(name)))?;
     }
 
     let ca = pki.join("ca.crt");
@@ -51,9 +47,20 @@ fn links(plan: &Plan) -> Vec<(String, PathBuf)> {
     plan.hosts.iter().map(|host| member(host.name())).chain(clients).collect()
 }
 
-fn relink(link: &Path, target: &Path) -> io::Result<()> {
+/// Links to `target` as `name`, or as `linked-NAME` if the user has since issued a certificate with that name.
+fn restore_link(pki: &Path, name: &str, target: &Path) -> io::Result<()> {
+    let usual = pki.join(name);
+    let substitute = pki.join(format!("linked-{name}"));
+    let is_taken = !usual.is_symlink() && usual.with_extension("key").exists();
+    if !is_taken && substitute.is_symlink() {
+        fs::remove_file(&substitute)?;
+    }
+    let link = if is_taken { substitute } else { usual };
+    if link.is_symlink() {
+        return Ok(());
+    }
     if link.exists() {
-        fs::remove_file(link)?;
+        fs::remove_file(&link)?;
     }
     symlink(target, link)
 }
