@@ -56,6 +56,23 @@ fn a_client_ca_opens_its_keyspace_and_nothing_else() {
 }
 
 #[test]
+fn an_interrupted_creation_still_prints_the_root_password() {
+    let Some(mut home) = Home::new() else { return };
+    home.run("quorate init --hosts 127.0.0.1 --backup-url none; quorate cert ca --dir own; mkfifo ca");
+    home.start("quorate server --config-file cluster/members/127.0.0.1/quorate.yaml >log 2>&1 & echo $! >member");
+    home.run(&format!("{ADMIN} status --wait 90s"));
+    home.start(&format!("{ADMIN} keyspace create a --client-ca-file ca >out 2>&1 & echo $! >command"));
+    // The command reads the file after it has reached the member, and before it asks for the keyspace.
+    home.run("exec 3>ca; kill -STOP $(cat member); cat own/ca.crt >&3");
+    let handles_sigterm = "echo $((0x$(sed -n 's/^SigCgt:\t//p' /proc/$(cat command)/status) >> 14 & 1))";
+    home.wait_for(handles_sigterm, &["1"]);
+    home.run("kill $(cat command)");
+    home.wait_for("cat out", &["cannot be canceled"]);
+    home.run("kill -CONT $(cat member)");
+    home.wait_for("cat out", &["Keyspace a created", "password"]);
+}
+
+#[test]
 fn a_connection_lasts_as_long_as_its_ca_is_trusted() {
     let Some(mut home) = start() else { return };
     let [old, new] = ["old/root", "new/root"].map(|name| client(name, 1, 2391));

@@ -17,9 +17,10 @@ use quorate_proto::etcdserverpb::StatusRequest;
 
 use super::browse::failure;
 use crate::context::Context;
-use crate::error::{CliError, describe};
+use crate::error::{CliError, Exit, describe};
 use crate::go_compat::os_error;
 use crate::input;
+use crate::signals::Signals;
 use delete::DeleteArgs;
 pub use output::Output;
 pub(crate) use output::{if_reported, to_json};
@@ -150,13 +151,24 @@ impl CreateArgs {
         let client = context.client().await?;
         // An unreachable cluster fails here, within the normal timeout.
         client.maintenance().status(StatusRequest {}).await?;
-        match client.keyspace_create(&self.name, self.settings.options()?, password.as_deref()).await {
+        let options = self.settings.options()?;
+        let advice = format!("The keyspace may exist: check with `quorate keyspace status {}`", self.name);
+        let mut signals = Signals::new()?;
+        // The cluster creates the keyspace in any case, and only the response has a generated password.
+        let second_signal = async {
+            signals.next().await;
+            eprintln!("The creation cannot be canceled. Interrupt again to exit without its result.");
+            signals.next().await;
+        };
+        let created = tokio::select! {
+            created = client.keyspace_create(&self.name, options, password.as_deref()) => created,
+            () = second_signal => return Err(CliError::new(Exit::Interrupted, format!("interrupted. {advice}"))),
+        };
+        match created {
             Ok(response) => output.created(&response),
-            Err(error @ Error::UnknownOutcome { .. }) => Err(CliError::failed(format!(
-                "{}. The keyspace may exist: check with `quorate keyspace status {}`",
-                describe(&error),
-                self.name
-            ))),
+            Err(error @ Error::UnknownOutcome { .. }) => {
+                Err(CliError::failed(format!("{}. {advice}", describe(&error))))
+            }
             Err(error) => Err(failure(error)),
         }
     }
