@@ -11,7 +11,8 @@ use super::limits::details;
 use super::{Cause, MemberObservation, Observation, Severity};
 
 const NO_SPACE_REMEDY: &str = "If the quota, the disk or the memory is full, enlarge that, or delete keys and run \
-    `quorate compaction`, which discards the history that a revert needs. Otherwise run `quorate alarm disarm`";
+    `quorate compaction`, which discards the history that a revert needs. Otherwise run `quorate alarm disarm`. Both \
+    commands need `--keyspace NAME` for a named keyspace";
 const CORRUPT_REMEDY: &str = "Check the member's log. Unless it rebuilds itself, stop it and run `quorate member \
     replace`; with autopilot (--join), restart it with an empty data directory instead";
 const OTHER_REMEDY: &str = "Check the member's log, fix the cause and run `quorate alarm disarm`";

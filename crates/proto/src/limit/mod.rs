@@ -76,13 +76,15 @@ macro_rules! limits {
 
 limits! {
     Disk = "disk", Space, Bytes, "disk space", "writes are rejected",
-        "Enlarge the disk, remove other files from it, or run `quorate compaction` and `quorate defrag`";
+        "Enlarge the disk, remove other files from it, or run `quorate compaction` and `quorate defrag` (with \
+         `--keyspace NAME` for a named keyspace)";
     Quota = "quota", Space, Bytes, "stored data", "writes are rejected",
-        "Raise the keyspace's --quota or --quota-backend-bytes. Or delete keys and run `quorate compaction`, which \
-         discards the history that a revert needs";
+        "Raise the keyspace's --quota or --quota-backend-bytes. Or delete keys and run `quorate compaction` (with \
+         `--keyspace NAME` for a named keyspace), which discards the history that a revert needs";
     StateMemory = "index-memory", Capacity, Bytes, "memory for keys and leases", "writes are rejected",
         "Give the members more memory. Or revoke leases, delete users or roles, or delete keys and run \
-         `quorate compaction`, which discards the history that a revert needs";
+         `quorate compaction` (with `--keyspace NAME` for a named keyspace), which discards the history that a \
+         revert needs";
     Leases = "max-leases", Capacity, Items, "leases", "new leases and locks are rejected",
         "Look for a client that leaks leases with `quorate lease list` and `quorate top`, or raise --max-leases";
     Watchers = "max-watchers", Capacity, Items, "watchers", "new watches are rejected",

@@ -15,8 +15,9 @@ pub const WARNING_PERCENT: u64 = 90;
 /// A limit counts as reached for this long after it has rejected a call.
 pub const RECENT: Duration = Duration::from_secs(60);
 
-const HISTORY_REMEDY: &str = "Run `quorate compaction`, which discards the history that a revert needs, and set a \
-                              shorter --auto-compaction-retention, or the keyspace's own. Or raise the limit";
+const HISTORY_REMEDY: &str = "Run `quorate compaction` (with `--keyspace NAME` for a named keyspace), which discards \
+                              the history that a revert needs, and set a shorter --auto-compaction-retention, or the \
+                              keyspace's own. Or raise the limit";
 
 fn percent(part: u64, whole: u64) -> u64 {
     part.saturating_mul(100).checked_div(whole).unwrap_or(0)
@@ -112,6 +113,14 @@ impl LimitUsage {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn no_remedy_sends_the_operator_of_a_named_keyspace_to_compact_the_default_one() {
+        let remedies = Limit::ALL.map(|limit| limit.description().remedy);
+        for remedy in remedies.into_iter().chain([HISTORY_REMEDY]) {
+            assert!(!remedy.contains("quorate compaction") || remedy.contains("`--keyspace NAME`"), "{remedy}");
+        }
+    }
 
     #[test]
     fn the_fullest_measurement_of_each_known_limit_is_kept() {
