@@ -101,6 +101,15 @@ fn read(name: &str, value: &str) -> Result<Vec<String>, String> {
 }
 
 #[test]
+fn a_file_must_give_a_unit_for_a_duration_unless_etcd_would_accept_it_without() {
+    for flag in FLAGS.iter().filter(|flag| flag.kind == Kind::Duration) {
+        let is_accepted = |value: &str| super::file::read(&format!("{}: {value}", flag.name)).is_ok();
+        assert_eq!(is_accepted("7"), !names(QUORATE_ONLY).any(|name| name == flag.name), "{}", flag.name);
+        assert!(["0", "7h", "5000000000"].into_iter().all(is_accepted), "{}", flag.name);
+    }
+}
+
+#[test]
 fn every_flag_is_in_one_class() {
     let mut seen = HashSet::new();
     for name in [SUPPORTED, NO_EFFECT, REJECTED, QUORATE_ONLY].into_iter().flat_map(names) {

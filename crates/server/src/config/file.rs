@@ -311,6 +311,22 @@ fn keys_of(section: &str) -> Vec<&'static str> {
     keys.map(|(key, _)| *key).collect()
 }
 
+/// The durations that etcd lacks, so that no file which etcd accepts has them.
+const OWN_DURATIONS: [&str; 9] = [
+    "backup-base-interval",
+    "backup-retention",
+    "dead-member-timeout",
+    "drain-delay",
+    "encryption-key-command-timeout",
+    "header-read-timeout",
+    "scrub-interval",
+    "shutdown-timeout",
+    "trash-retention",
+];
+
+/// For those, a smaller number without a unit is a mistake. As a retention, it would erase the backup or the trash.
+const BARE_NANOS_MIN: i128 = 100_000_000;
+
 /// Converts a value to command-line syntax, or to `None` if it is empty. The error describes the expected type.
 fn flag_value(flag: &Flag, value: Value) -> Result<Option<String>, String> {
     let raw = match value {
@@ -330,6 +346,11 @@ fn flag_value(flag: &Flag, value: Value) -> Result<Option<String>, String> {
         (Kind::Bytes, Some(..0)) => return Err(format!("{text:?} is negative")),
         (Kind::Integer | Kind::Bytes, Some(number)) => number.to_string(),
         (Kind::Integer | Kind::Bytes, None) => return Err(format!("{text:?} is not a whole number")),
+        (Kind::Duration, Some(number @ 1..BARE_NANOS_MIN)) if OWN_DURATIONS.contains(&flag.name) => {
+            return Err(format!(
+                "{number} would mean nanoseconds; give a unit, as in {number}s, {number}h or {number}d"
+            ));
+        }
         // etcd takes only nanoseconds here; the syntax of flags is accepted as well.
         (Kind::Duration, Some(nanos)) => format!("{nanos}ns"),
         (Kind::Duration, None) if parse_duration(text).is_some() => text.to_owned(),
