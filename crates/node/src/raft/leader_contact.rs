@@ -55,9 +55,10 @@ impl LeaderContact {
         self.transferred_term.load(Ordering::Relaxed) == term.get()
     }
 
-    /// Records that `leader` no longer leads in `term`. One that was only remembered from before the start is ignored.
+    /// Records that `leader` no longer leads in `term`. One that was only remembered from before the start is ignored, and so
+    /// is the ID 0 in the vote with which a recovery begins.
     pub fn record_end(&self, term: Term, leader: MemberId) {
-        if self.ago().is_some() {
+        if self.ago().is_some() && leader.get() != 0 {
             *self.former_leader.lock() = Some((term, leader));
         }
     }
