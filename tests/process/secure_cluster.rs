@@ -105,6 +105,20 @@ fn keys_are_private_and_never_replaced() {
 }
 
 #[test]
+fn the_administrators_certificate_is_renewed_after_another_has_taken_its_name() {
+    let Some(home) = Home::new() else { return };
+    home.run(
+        "quorate init --hosts db1 --backup-url none; cd cluster; rm pki/root.crt; quorate cert client root --dir pki",
+    );
+    for (step, renewals) in [("true", 2), ("mv pki/root.crt pki/root.key admin/", 1)] {
+        let before = home.run(&format!("cd cluster; {step}; cat admin/root.crt"));
+        let said = home.run("quorate cert renew --dir cluster/pki");
+        assert_eq!(said.matches("root.crt").count(), renewals, "{said}");
+        assert_ne!(home.run("cat cluster/admin/root.crt"), before, "{step}");
+    }
+}
+
+#[test]
 fn bad_input_writes_nothing() {
     let Some(home) = Home::new() else { return };
     home.run("echo 'AWS_REGION eu' > bad.env; echo 'AWS_REGION=eu # why' > comment.env");
@@ -194,13 +208,15 @@ mod slow {
     }
 
     #[test]
-    fn the_first_status_of_a_cluster_that_lost_its_volumes_is_not_ok() {
+    fn the_first_status_of_a_cluster_that_lost_its_volumes_is_critical() {
         let Some(mut home) = Home::new() else { return };
         home.run("quorate init --hosts 127.0.0.1 --backup-url file://$PWD/backup");
         let start = "quorate server --config-file cluster/members/*/quorate.yaml >log 2>&1 &
         quorate --context cluster/admin status --wait 90s";
         home.start(&format!("{start}; quorate --context cluster/admin put k v; kill $!; wait"));
-        let status = home.start(&format!("rm -r cluster/members/*/data; {start}"));
-        assert!(status.contains("this cluster is new"), "{status}");
+        let status = home.start(&format!("rm -r cluster/members/*/data; {start} || echo exit $?"));
+        for expected in ["Status:   CRITICAL", "reads and writes fail", "this cluster is new", "exit 1"] {
+            assert!(status.contains(expected), "{status}");
+        }
     }
 }

@@ -647,6 +647,9 @@ pub struct BackupReport {
     /// The archive can restore every point from this time to `last_success`, and possibly earlier ones.
     #[prost(int64, tag = "16")]
     pub restorable_since: i64,
+    /// Whether this member refuses clients, because its cluster is empty in place of one in the archive.
+    #[prost(bool, tag = "17")]
+    pub refuses_clients: bool,
 }
 /// The file system of one of the member's directories.
 #[non_exhaustive]
@@ -5520,6 +5523,9 @@ pub struct TimelineSide {
     /// The revisions that no other side has. 0 if that is not known.
     #[prost(int64, tag = "12")]
     pub own_revisions: i64,
+    /// Whether it may have writes of its own that `own_revisions` does not count.
+    #[prost(bool, tag = "13")]
+    pub has_uncounted_writes: bool,
     /// The changes to keyspaces, users, roles and other settings that no other side has. At most 32 are counted.
     #[prost(uint32, tag = "130")]
     pub own_changes: u32,

@@ -16,9 +16,9 @@ const QUORUM_REMEDY: &str = "The backup needs a quorum, so bring that back first
 const HISTORY_REMEDY: &str = "New writes are still archived. Run `quorate backup verify URL` to check every object";
 const GAP_REMEDY: &str = "Check with `quorate backup list` that a new window has begun. The member's log gives the \
     cause, such as deleted objects. After an outage, raise --backup-buffer-bytes";
-const EARLIER_REMEDY: &str = "A new cluster that is still empty refuses clients. If the members have lost their \
-    volumes, mount those again or run `quorate recover --from URL`, which also finishes an interrupted restore. If the \
-    new cluster is intended, run `quorate backup retire URL --timeline ID`";
+const EARLIER_REMEDY: &str = "If the members have lost their volumes, mount those again or run `quorate recover --from \
+    URL`, which also finishes an interrupted restore. If the new cluster is intended, run `quorate backup retire URL \
+    --timeline ID`";
 const RIVAL_REMEDY: &str = "Stop any copy, and compare the timelines with `quorate backup list`. Restore what you need \
     from the other one, then run `quorate backup retire URL --timeline ID`";
 
@@ -37,8 +37,9 @@ impl Evaluator<'_> {
         let reports: Vec<_> = members.iter().filter_map(|member| Some((member, backup_of(member)?))).collect();
         for (member, report) in &reports {
             self.member_backup(member, report);
-            self.other_timelines(report);
+            self.rival_timelines(report);
         }
+        self.earlier_cluster(&reports);
         self.keyspace_backups(!reports.is_empty());
         if !reports.is_empty() {
             self.backup_keys(&reports);
@@ -103,17 +104,26 @@ impl Evaluator<'_> {
         }
     }
 
-    fn other_timelines(&mut self, report: &BackupReport) {
-        let earlier = "this cluster is new, and its backup URL holds an earlier cluster";
-        let rival = "a recovery left writes out (or a whole keyspace), or machines were copied or reverted, and the \
-                     backup holds another history of this cluster";
-        for (timelines, problem, remedy) in
-            [(&report.earlier_timelines, earlier, EARLIER_REMEDY), (&report.rival_timelines, rival, RIVAL_REMEDY)]
-        {
-            if !timelines.is_empty() {
-                let message = format!("{problem} in timeline {}", timelines.join(", "));
-                self.add(Severity::Warning, Cause::BackupTimelines, message, remedy);
-            }
+    fn rival_timelines(&mut self, report: &BackupReport) {
+        if !report.rival_timelines.is_empty() {
+            let message = format!(
+                "a recovery left writes out (or a whole keyspace), or machines were copied or reverted, and the backup \
+                 holds another history of this cluster in timeline {}",
+                report.rival_timelines.join(", ")
+            );
+            self.add(Severity::Warning, Cause::BackupTimelines, message, RIVAL_REMEDY);
+        }
+    }
+
+    /// Only the leader names the timelines, but every member knows whether it refuses clients.
+    fn earlier_cluster(&mut self, reports: &[(&MemberObservation, &BackupReport)]) {
+        let mut message = "this cluster is new, and its backup URL holds an earlier cluster".to_owned();
+        let timelines = reports.iter().map(|(_, report)| &report.earlier_timelines).find(|ids| !ids.is_empty());
+        message.extend(timelines.map(|ids| format!(" in timeline {}", ids.join(", "))));
+        if reports.iter().any(|(_, report)| report.refuses_clients) {
+            self.add(Severity::Critical, Cause::DataMissing, message, EARLIER_REMEDY);
+        } else if timelines.is_some() {
+            self.add(Severity::Warning, Cause::BackupTimelines, message, EARLIER_REMEDY);
         }
     }
 

@@ -151,6 +151,8 @@ causes! {
     NoReport = "no_report", Report, NO_IMPACT;
     /// A keyspace has no working leader.
     KeyspaceUnavailable = "keyspace_unavailable", Keyspace, ALL_FAIL;
+    /// The cluster has started empty in place of the one in its backup, and refuses clients.
+    DataMissing = "data_missing", Keyspace, ALL_FAIL;
     /// A keyspace serves, but has a problem.
     KeyspaceDegraded = "keyspace_degraded", Keyspace, NO_IMPACT;
     /// A keyspace has fewer replicas than usual.

@@ -87,6 +87,7 @@ impl Kin<'_> {
         let mut described = TimelineSide::default();
         let mut facts = Vec::new();
         if has_diverged {
+            described.has_uncounted_writes = true;
             facts.push("parted from the other when a member's disk was restored from an old copy".to_owned());
         } else {
             // A restore records its fork in the default keyspace.
@@ -98,6 +99,7 @@ impl Kin<'_> {
             let count = count.filter(|count| *count > 0 || !has_unapplied_writes);
             let count = count.filter(|_| !is_restored || replica.keyspace_id == 0);
             described.own_revisions = count.unwrap_or(0);
+            described.has_uncounted_writes = count.is_none() || has_unapplied_writes;
             facts.extend(count.map(|count| format!("revisions that only it has: {count}")));
         }
         let changes = rivals().map(|other| (changes_of_its_own(own, self.standing(other)), self.standing(other)));

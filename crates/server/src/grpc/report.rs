@@ -93,6 +93,9 @@ fn report(shared: &SharedState, node: &Node) -> pb::MemberReportResponse {
         report.peer_url_mismatch = node.peer_url_mismatch();
         report.is_short_of_memory = shared.system.budget().is_short();
         report.backup = shared.backup.get().map(|backup| backup());
+        if let Some(backup) = &mut report.backup {
+            backup.refuses_clients = node.local().lost_cluster().is_some();
+        }
     } else {
         report.is_receiving_default_keyspace = shared.system.is_voter_receiving_snapshot();
         let traffic = &shared.budgets.of(node.keyspace_name()).traffic;

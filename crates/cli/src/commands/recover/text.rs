@@ -125,15 +125,23 @@ fn describe_split_brain(group: &Group) -> Vec<String> {
 
 /// What a side alone has in the keyspaces that are decided with the first. It may have nothing in that one.
 fn own_writes(others: &[&KeyspaceRecovery], side: &TimelineSide) -> impl Iterator<Item = String> {
-    let line = |what: &str, count_of: fn(&TimelineSide) -> i64| {
+    let sum = |count_of: fn(&TimelineSide) -> i64| {
         let count =
             |keyspace: &KeyspaceRecovery| keyspace.sides.iter().find(|same| same.name == side.name).map_or(0, count_of);
         let written: Group = others.iter().copied().filter(|keyspace| count(keyspace) > 0).collect();
         let total: i64 = written.iter().map(|keyspace| count(keyspace)).sum();
-        (total > 0).then(|| format!("    {what} that only it has in {}: {total}", names(&written)))
+        (total > 0).then(|| (names(&written), total))
     };
-    let revisions = line("revisions", |side| side.own_revisions);
-    revisions.into_iter().chain(line("changes to users or settings", |side| side.own_changes.into()))
+    let counted =
+        |what: &str, (names, total): (String, i64)| format!("    {what} that only it has in {names}: {total}");
+    let uncounted = |(names, _)| format!("    it may have writes of its own that are not counted, in {names}");
+    [
+        sum(|side| side.own_revisions).map(|sum| counted("revisions", sum)),
+        sum(|side| side.own_changes.into()).map(|sum| counted("changes to users or settings", sum)),
+        sum(|side| side.has_uncounted_writes.into()).map(uncounted),
+    ]
+    .into_iter()
+    .flatten()
 }
 
 fn cost(group: &Group, kept: &TimelineSide) -> String {
@@ -289,6 +297,7 @@ Summary: 98 of 100 keyspaces can be recovered now. Add `-w json` to see each one
             keyspace.sides = vec![side(&["my n1"], 1_000_000), side(&["n2", "n3"], 3_000_000)];
             keyspace.sides[1].own_revisions = if ["k7", "k8"].contains(&keyspace.name.as_str()) { 5 } else { 0 };
             keyspace.sides[1].own_changes = (keyspace.name == "k9").into();
+            keyspace.sides[1].has_uncounted_writes = keyspace.name == "k10";
             keyspace.sides.rotate_left(keyspace.revision as usize % 2);
         });
         assert_eq!(
@@ -301,6 +310,7 @@ Keyspace default has a split brain
     its origin
     revisions that only it has in k7, k8: 10
     changes to users or settings that only it has in k9: 1
+    it may have writes of its own that are not counted, in k10
   Split between the same sides, and decided with it: k1, k2, k3, k4, k5 and 94 more
   Choose a side, with the same connection options as now:
     quorate recover --keep 'my n1'  # moves side n2 to the trash, which needs up to 300 MB free on each of its members
