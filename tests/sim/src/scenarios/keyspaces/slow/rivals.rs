@@ -127,6 +127,46 @@ fn assert_majority_prevails_with_changes(fleet: &mut Fleet, count: u32) {
 }
 
 #[test]
+fn a_second_recovery_brings_back_a_keyspace_that_was_created_just_before_the_loss() {
+    let mut fleet = three_members();
+    kill(&mut fleet, &[0, 1, 2]);
+    fleet.boot(&[0]);
+    let mut recovered = Vec::new();
+    for _ in 0..2 {
+        fleet.run_for(CONTACT);
+        recovered.extend(recover_all(&mut fleet, 0, Vec::new()));
+    }
+    assert_eq!(recovered, ["default from m0", "t from m0"]);
+}
+
+#[test]
+fn the_plan_shows_a_tenants_last_write_on_the_side_that_was_killed() {
+    let mut fleet = three_members();
+    // Until then, m0 would not find the keyspace in its catalog after a kill.
+    fleet.run_for(CONTACT);
+    kill(&mut fleet, &[0]);
+    for keyspace in KEYSPACES {
+        put_via(&mut fleet, 1, keyspace, "only on m1 and m2");
+    }
+    kill(&mut fleet, &[1, 2]);
+    fleet.boot(&[0]);
+    fleet.run_for(CONTACT);
+    assert_eq!(recover_all(&mut fleet, 0, Vec::new()), ["default from m0", "t from m0"]);
+    for keyspace in KEYSPACES {
+        put_via(&mut fleet, 0, keyspace, "only on m0");
+    }
+    fleet.boot(&[1, 2]);
+    fleet.run_for(CONTACT);
+
+    let plan = recover(&mut fleet, 0, request(Vec::new(), true)).unwrap();
+    let tenant = plan.keyspaces.iter().find(|keyspace| keyspace.name == "t").unwrap();
+    let [recovered, killed] =
+        ["m0", "m1"].map(|name| tenant.sides.iter().find(|side| side.members[0] == name).unwrap());
+    assert_eq!((recovered.own_revisions, recovered.has_uncounted_writes), (1, false), "{plan:#?}");
+    assert_eq!((killed.own_revisions, killed.has_uncounted_writes), (0, true), "{plan:#?}");
+}
+
+#[test]
 fn a_healed_split_undoes_neither_a_protection_nor_a_purge() {
     let mut fleet = three_members();
     fleet.create_keyspace("leaver", settings(3, ""));
