@@ -237,6 +237,7 @@ pub(crate) mod text {
     pub const FUTURE_REVISION: &str = "etcdserver: mvcc: required revision is a future revision";
     pub const LEASE_NOT_FOUND: &str = "etcdserver: requested lease not found";
     pub const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
+    pub const LEADER_CHANGED: &str = "etcdserver: leader changed";
     pub const NO_LEADER: &str = "etcdserver: no leader";
     /// What a member that is cut off tells etcd's Go client, whose calls the gRPC proxy passes on.
     pub const SENT_AWAY: &str = "there is no connection available";

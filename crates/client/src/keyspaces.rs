@@ -7,6 +7,7 @@ use quorate_proto::quorate_v1::{
     KeyspaceSettings, KeyspaceStatus, KeyspaceUpdateRequest, MemberDrainRequest, MemberDrainResponse, ZoneList,
 };
 
+use crate::error::text;
 use crate::selection::Selection;
 use crate::{Client, Code, Error};
 
@@ -142,6 +143,17 @@ fn deletion(name: &str, purge: bool) -> KeyspaceDeleteRequest {
     request
 }
 
+/// Makes an idempotent call once more if the leader changed during it, as it does soon after a change of the leader zone.
+async fn repeat_after_election<T, F>(call: impl Fn() -> F) -> Result<T, Error>
+where
+    F: Future<Output = Result<T, Error>>,
+{
+    match call().await {
+        Err(Error::UnknownOutcome { message, .. }) if message == text::LEADER_CHANGED => call().await,
+        outcome => outcome,
+    }
+}
+
 impl Client {
     /// Creates a keyspace and waits until it serves requests, for up to 20 s longer than the client's timeout.
     ///
@@ -180,7 +192,9 @@ impl Client {
         request.name = name.to_owned();
         let wants_open = options.settings.open();
         request.settings = Some(options.settings);
-        let keyspace = self.keyspaces().keyspace_update(request).await?.keyspace.unwrap_or_default();
+        let keyspaces = self.keyspaces();
+        let updated = repeat_after_election(|| keyspaces.keyspace_update(request.clone())).await?;
+        let keyspace = updated.keyspace.unwrap_or_default();
         // During a rolling upgrade, the call may reach a member that drops the setting.
         if wants_open && !keyspace.settings.as_ref().is_some_and(KeyspaceSettings::open) {
             let message = "the keyspace has its other settings, but is not declared open; upgrade all members first";
@@ -255,5 +269,25 @@ impl Client {
         request.member_id = id;
         request.cancel = true;
         self.keyspaces().member_drain(request).await.map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::cell::Cell;
+    use tonic::Status;
+
+    #[tokio::test]
+    async fn only_an_election_repeats_a_call_and_only_once() {
+        for (message, expected_calls) in [(text::LEADER_CHANGED, 2), ("etcdserver: request timed out", 1)] {
+            let calls = Cell::new(0);
+            let call = || async {
+                calls.update(|calls| calls + 1);
+                Err::<(), _>(Error::unknown_outcome(&Status::unavailable(message)))
+            };
+            assert!(repeat_after_election(call).await.unwrap_err().is_unknown_outcome());
+            assert_eq!(calls.get(), expected_calls, "{message}");
+        }
     }
 }
