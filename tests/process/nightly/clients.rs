@@ -32,10 +32,11 @@ fn host_and_port(cluster: &SecureCluster, member: usize) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_npm_package_etcd3() {
     let command = node_with("etcd3").map(|mut node| {
-        node.arg("--no-deprecation").arg(script("etcd3_tour.js"));
+        node.arg(script("etcd3_tour.js"));
         node
     });
-    tour(command, |cluster, member| cluster.endpoint(member)).await;
+    // Node.js refuses an IP address as the server name of a TLS connection.
+    tour(command, |cluster, member| cluster.endpoint(member).replace("127.0.0.1", "localhost")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -43,9 +43,9 @@ async fn greeting(language: &str, command: impl FnOnce(&Path, &str) -> Command) 
     users.split(';').for_each(|line| drop(run(&format!("--keyspace=team-a {line}")).unwrap()));
     cluster.write(&cluster.ca.issue("nobody", &[]), "client");
 
-    let (host, port) = address.rsplit_once(':').unwrap();
+    let (_, port) = address.rsplit_once(':').unwrap();
     let (_, rest) = PAGE.split_once(&format!("```{language}\n")).unwrap();
-    let code = rest.split_once("```").unwrap().0.replace("localhost", host).replace("2391", port);
+    let code = rest.split_once("```").unwrap().0.replace("2391", port);
     let mut example = command(cluster.dir(), &code);
     example.current_dir(cluster.dir()).env("PASSWORD", "plain");
     let output = example.env_remove("REQUESTS_CA_BUNDLE").env_remove("CURL_CA_BUNDLE").output().unwrap();
