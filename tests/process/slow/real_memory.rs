@@ -116,7 +116,11 @@ mod nightly {
             assert_eq!(refusal.message(), "etcdserver: mvcc: database space exceeded");
 
             cluster.restart(lagging);
-            cluster.wait_member_serving(lagging).await;
+            // The snapshot is all that the member can hold, and it has almost no page cache left.
+            let patient = ConnectOptions::new().timeout(5 * WAIT_TIMEOUT);
+            let patient =
+                quorate_client::Client::connect([cluster.endpoint(lagging)], patient).await.expect("a client");
+            patient.get("probe", None).await.expect("a read after the snapshot");
             assert!(cluster.log(lagging).contains("receiving a snapshot"));
             cluster.kill9(lagging);
             cluster.restart(lagging);
