@@ -60,7 +60,8 @@ async fn an_emptied_cluster_is_not_ready_but_stays_reachable() {
     for path in ["/readyz?scope=member", "/livez"] {
         eventually(path, async || is_ok(&cluster, path).await).await;
     }
-    let status = archive.cli(&cluster).run("status --wait 2m");
+    let status = archive.cli(&cluster).partly_fails("status --wait 2m", "");
+    assert!(status.contains("CRITICAL, 1 of 1 voters up; reads and writes fail"), "{status}");
     assert!(status.contains("quorate recover --from") && !status.contains("no quorum"), "{status}");
 }
 
