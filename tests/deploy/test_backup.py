@@ -5,6 +5,7 @@ import json
 import os
 import re
 import threading
+import time
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import closing
@@ -214,9 +215,10 @@ def test_throttled_requests_are_retried(store, daemons, work, restored):
     attempts, methods = Counter(), set()
 
     def throttle(request: Request) -> Response:
-        """Lets every third attempt at a request through."""
-        attempts[request.method, request.target] += 1
-        if attempts[request.method, request.target] % 3 == 0:
+        """Refuses two attempts at a request every 10 s. A fixed share could always hit the same one of two clients."""
+        key = request.method, request.target, time.monotonic() // 10
+        attempts[key] += 1
+        if attempts[key] > 2:
             return store.forward(request)
         methods.add("part" if is_part(request) else "list" if store.is_listing(request) else request.method)
         return store.throttled

@@ -48,20 +48,22 @@ def test_routes_by_load_zone_and_client(proxy: HAProxy) -> None:
     checks.zone_and_affinity(proxy)
 
 
+def wait_until_routed_to_leader(proxy: HAProxy) -> None:
+    wait_for(
+        "requests to reach the leader", lambda: {proxy.served_by(LEADER) for _ in range(6)} == {proxy.cluster.leader()}
+    )
+
+
 def test_follows_the_leader(proxy: HAProxy) -> None:
     proxy.start_with_cluster()
-
-    def routes_to_leader() -> bool:
-        return {proxy.served_by(LEADER) for _ in range(6)} == {proxy.cluster.leader()}
-
-    wait_for("requests to reach the leader", routes_to_leader)
+    wait_until_routed_to_leader(proxy)
     watch = HttpWatch(proxy, LEADER, "k")
     successor = (proxy.cluster.leader() + 1) % 3
     members = json.loads(proxy.cluster.cli("member", "list", "-w", "json").stdout)["members"]
     (member_id,) = [member["ID"] for member in members if member["name"] == f"n{successor + 1}"]
     proxy.cluster.cli("move-leader", f"{member_id:x}", "--command-timeout=60s")
     watch.wait_closed()
-    wait_for("requests to reach the new leader", routes_to_leader)
+    wait_until_routed_to_leader(proxy)
     assert proxy.grpc_served_by(LEADER) == successor
 
 
@@ -147,6 +149,8 @@ def test_does_not_retry_a_sent_write(proxy: HAProxy) -> None:
 def test_rolling_restart(proxy: HAProxy, port: int, interruptions: int) -> None:
     """The leader port closes connections twice for each change of leader."""
     proxy.start_with_cluster("--drain-delay=5s")
+    # Until then, followers stand in, and HAProxy closes their connections once it has found the leader.
+    wait_until_routed_to_leader(proxy)
     checks.rolling_restart(proxy, port, interruptions)
 
 
