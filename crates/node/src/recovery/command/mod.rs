@@ -7,8 +7,8 @@ pub(super) mod archive;
 mod fork_order;
 
 use super::picture::{Picture, View};
-use super::plan::Plan;
 use super::plan::cluster::plan;
+use super::plan::{Plan, blocked};
 use super::rpc::{BULK_TIMEOUT, STEP_TIMEOUT};
 use super::steps::Steps;
 use super::views::own::OwnView;
@@ -86,18 +86,23 @@ impl Coordinator {
         }
         let is_relative = |view: &&View| relation(&picture.own().standing, &view.standing) != Relation::Unrelated;
         let relatives: Vec<&View> = picture.views.iter().filter(is_relative).collect();
-        if let Some(survivor) = plan.survivor.map(|survivor| &picture.views[survivor])
-            && let Err(error) = self.recover_default(&relatives, survivor, &plan).await
-        {
-            let answered = relatives.iter().filter(|view| view.has_answered);
-            // A member that misses this resumes by itself.
-            join_all(answered.map(|view| self.step(view, Step::Resume(survivor.member.id), STEP_TIMEOUT))).await;
-            return Err(error);
+        let newest = &picture.views[plan.newest];
+        let mut late_keyspaces = Vec::new();
+        if let Some(survivor) = plan.survivor.map(|survivor| &picture.views[survivor]) {
+            match self.recover_default(&relatives, survivor, &plan).await {
+                Ok(recovered) => late_keyspaces = plan.follow_catalog(&newest.catalog, &recovered.catalog),
+                Err(error) => {
+                    let answered = relatives.iter().filter(|view| view.has_answered);
+                    // A member that misses this resumes by itself.
+                    let resume = |view| self.step(view, Step::Resume(survivor.member.id), STEP_TIMEOUT);
+                    join_all(answered.copied().map(resume)).await;
+                    return Err(error);
+                }
+            }
         }
         if let Some(copies) = copies {
             copies.keep();
         }
-        let newest = &picture.views[plan.newest];
         let answered = relatives.into_iter().filter(|view| view.has_answered);
         let (members, outsiders): (Vec<_>, Vec<_>) = answered.partition(|view| newest.includes(view));
         let choices = SurvivorChoices { choices: plan.choices, dismissed_replica_ids: plan.dismissed_replica_ids };
@@ -108,8 +113,20 @@ impl Coordinator {
         if plan.ends_split_brain {
             self.wait_until_gone(outsiders).await;
         }
+        plan.response.keyspaces.extend(self.without_quorum(&late_keyspaces).await?);
         self.archive.retire_restored(&mut plan.response).await;
         Ok(plan.response)
+    }
+
+    /// Lists those of these keyspaces that need a recovery. The operator has not seen what that would lose.
+    async fn without_quorum(&self, late_keyspaces: &[String]) -> Result<Vec<KeyspaceRecovery>, KeyspaceError> {
+        if late_keyspaces.is_empty() {
+            return Ok(Vec::new());
+        }
+        let (_, now) = self.settled_plan(&RecoverRequest::default()).await?;
+        let late = now.response.keyspaces.iter().filter(|entry| late_keyspaces.contains(&entry.name));
+        let obstacle = "it was created just before the loss, so the plan did not have it; run the command again";
+        Ok(late.map(|entry| blocked(&entry.name, obstacle.into())).collect())
     }
 
     /// A fetch can take long enough for lost members to return.
@@ -146,7 +163,8 @@ impl Coordinator {
         Ok(view.map(|view| View::decode(view, Some(to.member.peer_urls.clone()))).transpose()?)
     }
 
-    async fn recover_default(&self, relatives: &[&View], planned: &View, plan: &Plan) -> Result<(), KeyspaceError> {
+    /// Returns the survivor's view on the new timeline.
+    async fn recover_default(&self, relatives: &[&View], planned: &View, plan: &Plan) -> Result<View, KeyspaceError> {
         let ends_split_brain = plan.ends_split_brain;
         let pauses = relatives.iter().filter(|view| view.has_answered).map(|view| {
             let pause = Pause { survivor_id: planned.member.id, ends_split_brain, fork_id: view.fork_id() };
@@ -156,12 +174,13 @@ impl Coordinator {
         let remembered = relatives.iter().copied().filter(|view| !view.has_answered);
         let views: Vec<&View> = paused.iter().flatten().chain(remembered).collect();
         let order = fork_order(&views, planned, ends_split_brain, &plan.archive, self.env.wall_clock_ms());
-        let (survivor, mut order) = order
-            .ok_or_else(|| KeyspaceError::Placement("the survivor has just failed; run the command again".into()))?;
+        let has_failed = || KeyspaceError::Placement("the survivor has just failed; run the command again".into());
+        let (survivor, mut order) = order.ok_or_else(has_failed)?;
         if plan.default_keeps_history() {
             order.revision_bump = 0;
         }
-        self.step(survivor, Step::Fork(Box::new(order)), BULK_TIMEOUT).await.map(drop)
+        self.step(survivor, Step::Fork(Box::new(order)), BULK_TIMEOUT).await?;
+        self.step(survivor, Step::View(ViewRequest { is_detailed: true }), STEP_TIMEOUT).await?.ok_or_else(has_failed)
     }
 
     async fn views_of(&self, members: &[&View], is_detailed: bool) -> Vec<View> {

@@ -15,6 +15,7 @@ pub(super) mod quorum;
 pub(super) mod restore;
 mod split_brain;
 
+use crate::cluster::catalog::Catalog;
 use crate::common::revision_clock::revision_at;
 use quorate_proto::fleet_v1::{KeyspaceRecord, LogPosition, SurvivorChoice};
 use quorate_proto::quorate_v1::{KeyspaceRecovery, RecoverResponse};
@@ -76,6 +77,20 @@ impl Plan {
     /// Whether the default keyspace's new timeline continues at the next revision.
     pub fn default_keeps_history(&self) -> bool {
         self.survivor.is_some() && self.response.keyspaces.first().is_some_and(|default| default.keeps_history)
+    }
+
+    /// Leaves out the keyspaces that were deleted or created between the `planned` catalog and the `recovered` one, and
+    /// returns the names of the created ones. A survivor applies the end of its log only when it is recovered.
+    pub fn follow_catalog(&mut self, planned: &Catalog, recovered: &Catalog) -> Vec<String> {
+        let was_ready = |id| planned.get(id).is_some_and(|record| record.is_ready);
+        let created = recovered.keyspaces().filter(|record| record.is_ready && !was_ready(record.id));
+        let created: Vec<String> = created.map(|record| record.name.clone()).collect();
+        let is_deleted = |id| planned.get(id).is_some() && recovered.get(id).is_none();
+        self.choices.retain(|choice| !is_deleted(choice.keyspace_id));
+        self.response.keyspaces.retain(|entry| {
+            !created.contains(&entry.name) && !planned.find(&entry.name).is_some_and(|record| is_deleted(record.id))
+        });
+        created
     }
 
     /// Adds what depends on the final choice of sources.

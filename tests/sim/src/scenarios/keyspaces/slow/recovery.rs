@@ -129,6 +129,23 @@ fn one_call_recovers_every_keyspace_and_the_lost_members_follow() {
 }
 
 #[test]
+fn a_keyspace_that_was_purged_just_before_the_loss_does_not_stop_the_recovery() {
+    let mut fleet = three_members();
+    fleet.create_keyspace("gone", settings(3, ""));
+    fleet.wait_healthy();
+    let leader = fleet.wait_leader();
+    fleet.cluster.call(leader, |node| async move { node.purge_keyspace("gone").await }).unwrap();
+    // This follower has the purge only in its log.
+    let survivor = (leader + 2) % 3;
+    kill(&mut fleet, &[leader, (leader + 1) % 3]);
+
+    let plan = recover(&mut fleet, survivor, request(Vec::new(), true)).unwrap();
+    assert!(plan.keyspaces.iter().any(|entry| entry.name == "gone"), "{plan:#?}");
+    let expected = ["default", "t"].map(|name| format!("{name} from m{survivor}"));
+    assert_eq!(recover_all(&mut fleet, survivor, Vec::new()), expected);
+}
+
+#[test]
 fn an_abandoned_recovery_stays_out_even_while_the_cluster_is_down() {
     let mut fleet = three_members();
     kill(&mut fleet, &[2]);

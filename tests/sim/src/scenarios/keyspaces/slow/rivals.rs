@@ -131,12 +131,11 @@ fn a_second_recovery_brings_back_a_keyspace_that_was_created_just_before_the_los
     let mut fleet = three_members();
     kill(&mut fleet, &[0, 1, 2]);
     fleet.boot(&[0]);
-    let mut recovered = Vec::new();
-    for _ in 0..2 {
-        fleet.run_for(CONTACT);
-        recovered.extend(recover_all(&mut fleet, 0, Vec::new()));
-    }
-    assert_eq!(recovered, ["default from m0", "t from m0"]);
+    fleet.run_for(CONTACT);
+    let first = recover(&mut fleet, 0, request(Vec::new(), false)).unwrap();
+    let [default, late] = &first.keyspaces[..] else { panic!("{first:#?}") };
+    assert!(default.new_revision > 0 && late.obstacle.contains("run the command again"), "{first:#?}");
+    assert_eq!(recover_all(&mut fleet, 0, Vec::new()), ["t from m0"]);
 }
 
 #[test]
