@@ -134,8 +134,6 @@ impl KeyspaceOptions {
     }
 }
 
-/// Keyspace management. These calls need a client of the default keyspace, with the root role if authentication is
-/// enabled.
 fn deletion(name: &str, purge: bool) -> KeyspaceDeleteRequest {
     let mut request = KeyspaceDeleteRequest::default();
     request.name = name.to_owned();
@@ -154,6 +152,8 @@ where
     }
 }
 
+/// Keyspace management. These calls need a client of the default keyspace, with the root role if authentication is
+/// enabled.
 impl Client {
     /// Creates a keyspace and waits until it serves requests, for up to 20 s longer than the client's timeout.
     ///

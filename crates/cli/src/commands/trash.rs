@@ -7,9 +7,9 @@ use quorate_client::{DeletedKeyspace, TrashEntry, TrashListResponse, TrashPurgeR
 use serde_json::{Value, json};
 
 use super::browse::failure;
-use super::keyspace::{CreateArgs, Output};
+use super::keyspace::{CreateArgs, Output, creation_failure};
 use crate::context::Context;
-use crate::error::{CliError, describe};
+use crate::error::CliError;
 use crate::go_compat::{duration, human_bytes};
 use crate::input::require_confirmation;
 use crate::output::{print_line, printable};
@@ -121,18 +121,10 @@ async fn restore(context: &Context, id: &str, new: &CreateArgs, output: Output) 
     // A cluster without a quorum fails here, within the normal timeout.
     client.member_list().await?;
     let client = client.with_timeout(context.long_timeout());
-    match client.trash_restore(id, &new.name, new.options()?, password.as_deref()).await {
-        Ok(keyspace) => {
-            let event = format!("restored at revision {} (keys: {})", keyspace.revision, keyspace.keys);
-            output.new_keyspace(&keyspace, &event, "")
-        }
-        Err(error) if error.is_unknown_outcome() => Err(CliError::failed(format!(
-            "{}. The keyspace may exist: check with `quorate keyspace status {}`",
-            describe(&error),
-            new.name
-        ))),
-        Err(error) => Err(failure(error)),
-    }
+    let restored = client.trash_restore(id, &new.name, new.options()?, password.as_deref()).await;
+    let keyspace = restored.map_err(|error| creation_failure(&new.name, error))?;
+    let event = format!("restored at revision {} (keys: {})", keyspace.revision, keyspace.keys);
+    output.new_keyspace(&keyspace, &event, "")
 }
 
 /// Without `ids`, purges what the trash holds now. An entry that arrives during the confirmation stays.

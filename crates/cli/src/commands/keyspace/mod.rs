@@ -1,5 +1,6 @@
 //! The `keyspace` subcommands, except `restore`. They connect to the default keyspace, whatever is selected.
 
+mod creation;
 mod delete;
 mod output;
 mod own_root;
@@ -12,15 +13,17 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use futures::future::LocalBoxFuture;
-use quorate_client::{Client, Error, KeyspaceOptions};
+use quorate_client::{Client, KeyspaceOptions};
 use quorate_proto::etcdserverpb::StatusRequest;
 
 use super::browse::failure;
 use crate::context::Context;
-use crate::error::{CliError, Exit, describe};
+use crate::error::CliError;
 use crate::go_compat::os_error;
 use crate::input;
 use crate::signals::Signals;
+pub(crate) use creation::creation_failure;
+pub use creation::wait_for_creation;
 use delete::DeleteArgs;
 pub use output::Output;
 pub(crate) use output::{if_reported, to_json};
@@ -152,25 +155,8 @@ impl CreateArgs {
         // An unreachable cluster fails here, within the normal timeout.
         client.maintenance().status(StatusRequest {}).await?;
         let options = self.settings.options()?;
-        let advice = format!("The keyspace may exist: check with `quorate keyspace status {}`", self.name);
-        let mut signals = Signals::new()?;
-        // The cluster creates the keyspace in any case, and only the response has a generated password.
-        let second_signal = async {
-            signals.next().await;
-            eprintln!("The creation cannot be canceled. Interrupt again to exit without its result.");
-            signals.next().await;
-        };
-        let created = tokio::select! {
-            created = client.keyspace_create(&self.name, options, password.as_deref()) => created,
-            () = second_signal => return Err(CliError::new(Exit::Interrupted, format!("interrupted. {advice}"))),
-        };
-        match created {
-            Ok(response) => output.created(&response),
-            Err(error @ Error::UnknownOutcome { .. }) => {
-                Err(CliError::failed(format!("{}. {advice}", describe(&error))))
-            }
-            Err(error) => Err(failure(error)),
-        }
+        let creation = client.keyspace_create(&self.name, options, password.as_deref());
+        output.created(&wait_for_creation(&self.name, &mut Signals::new()?, creation).await?)
     }
 }
 

@@ -4,11 +4,11 @@ use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use quorate_client::{Code, Error, UndeleteOptions};
 
+use super::creation_failure;
 use super::output::Output;
 use super::settings::NewSettingArgs;
-use crate::commands::browse::failure;
 use crate::context::Context;
-use crate::error::{CliError, describe};
+use crate::error::CliError;
 use crate::output::printable;
 
 /// Arguments of `keyspace undelete`.
@@ -60,12 +60,7 @@ fn explain(error: Error, name: &str) -> CliError {
         CliError::failed(format!(
             "keyspace {name} exists; if it is not the one that you want back, choose a new name with --as"
         ))
-    } else if error.is_unknown_outcome() {
-        CliError::failed(format!(
-            "{}. The keyspace may exist: check with `quorate keyspace status {name}`",
-            describe(&error)
-        ))
     } else {
-        failure(error)
+        creation_failure(name, error)
     }
 }

@@ -4,9 +4,9 @@ use std::path::PathBuf;
 
 use clap::Args;
 use quorate_cli::commands::browse::failure;
-use quorate_cli::commands::keyspace::{CreateArgs, Output};
+use quorate_cli::commands::keyspace::{CreateArgs, Output, wait_for_creation};
 use quorate_cli::context::Context;
-use quorate_cli::error::{CliError, Exit, describe};
+use quorate_cli::error::{CliError, Exit};
 use quorate_cli::output::progress::{Progress, Unit};
 use quorate_cli::signals::Signals;
 use quorate_client::{Client, Code, Error, KeyspaceSettings, RestoreOptions};
@@ -91,26 +91,14 @@ impl RestoreArgs {
             upload = upload => upload?,
             () = signals.next() => return Err(CliError::new(Exit::Interrupted, "interrupted: nothing was restored")),
         };
-        let advice = format!("The keyspace may exist: check with `quorate keyspace status {name}`");
-        let restored = tokio::select! {
-            restored = upload.finish() => restored,
-            () = signals.next() => return Err(CliError::new(Exit::Interrupted, format!("interrupted. {advice}"))),
-        };
-        match restored {
-            Ok(response) => {
-                if response.has_backup_auth && password.is_some() {
-                    eprintln!("warning: --root-password-file was not used, because the backup has its own root");
-                }
-                if let Some(keyspace) = response.keyspace.as_ref().filter(|_| bump > 0) {
-                    quorate_cli::hints::note_revision_jump(Some(keyspace.revision));
-                }
-                output.restored(&response)
-            }
-            Err(error @ Error::UnknownOutcome { .. }) => {
-                Err(CliError::failed(format!("{}. {advice}", describe(&error))))
-            }
-            Err(error) => Err(failure(error)),
+        let response = wait_for_creation(&name, &mut signals, upload.finish()).await?;
+        if response.has_backup_auth && password.is_some() {
+            eprintln!("warning: --root-password-file was not used, because the backup has its own root");
         }
+        if let Some(keyspace) = response.keyspace.as_ref().filter(|_| bump > 0) {
+            quorate_cli::hints::note_revision_jump(Some(keyspace.revision));
+        }
+        output.restored(&response)
     }
 }
 
