@@ -143,7 +143,8 @@ async fn status_tells_that_it_has_not_checked_the_members_behind_a_proxy() {
     proxy.client().await.put("k", "v", None).await.unwrap();
     let output = quorate.output(&["status", &format!("--endpoints={}", proxy.address)]);
     let status = String::from_utf8(output.stdout).unwrap();
-    assert!(status.contains("0 of 1 voters up, 1 not checked"), "{status}");
+    assert!(status.contains("WARNING, 0 of 1 voters up, 1 not checked"), "{status}");
+    assert!(status.contains("no member was checked"), "{status}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

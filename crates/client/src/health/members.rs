@@ -22,6 +22,12 @@ impl Evaluator<'_> {
             self.member(member);
             self.report(member);
         }
+        let members = &self.observation.members;
+        if !members.is_empty() && members.iter().all(|member| member.liveness == Liveness::Unknown) {
+            let message = "no member was checked, because the endpoint does not list the real ones".to_owned();
+            let remedy = "A gRPC proxy lists itself. Give the members' own addresses in --endpoints";
+            self.add(Severity::Warning, Cause::NoReport, message, remedy);
+        }
     }
 
     fn member(&mut self, member: &MemberObservation) {
