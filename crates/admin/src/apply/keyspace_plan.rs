@@ -1,11 +1,10 @@
 //! Plans the creation, settings and deletion of keyspaces. Does no I/O.
 
-use std::collections::BTreeSet;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
 use quorate_client::{KeyspaceSettings, KeyspaceStatus};
-use quorate_proto::settings::with_defaults;
+use quorate_proto::settings::{REPLICAS_DEFAULT, merge, with_defaults};
 
 use super::change::{Action, Change, Kind};
 use super::desired::Keyspace;
@@ -17,8 +16,8 @@ use super::{DEFAULT_KEYSPACE, Error, Prune};
 /// What the plan of a keyspace depends on in the rest of the cluster.
 pub(super) struct Surroundings {
     pub members: usize,
-    /// The zones of all members, if they are known and needed.
-    pub zones: Option<BTreeSet<String>>,
+    /// The zone of each member, if all are known and they are needed.
+    pub zones: Option<Vec<String>>,
     /// Whether the default keyspace has authentication on once its own steps are done.
     pub is_auth_on: bool,
     /// Whether a certificate is how the caller logs in, which shows that `root@KEYSPACE` can too.
@@ -39,7 +38,8 @@ pub(super) fn create<'a>(keyspace: &'a Keyspace, cluster: &Surroundings, steps: 
     let mut settings = keyspace.settings.clone();
     settings.open = (cluster.is_auth_on && scope.auth == Some(false)).then_some(true);
     let must_start_locked = cluster.is_auth_on && !settings.open();
-    check_replicas(keyspace, cluster)?;
+    let replicas = settings.replicas.unwrap_or(REPLICAS_DEFAULT.min(cluster.members as u32));
+    check_placement(name, replicas, zones_of(&settings), cluster)?;
     check_leader_zone(keyspace, cluster)?;
     // With a password, the keyspace is protected from its first moment.
     let root_password = scope.root_password().filter(|_| cluster.is_auth_on || scope.auth == Some(true));
@@ -69,8 +69,9 @@ pub(super) fn update<'a>(
     steps: &mut Steps<'a>,
 ) -> Result<(), Error> {
     let current = with_defaults(status.settings.clone().unwrap_or_default());
-    if keyspace.settings.replicas > current.replicas {
-        check_replicas(keyspace, cluster)?;
+    let merged = with_defaults(merge(current.clone(), keyspace.settings.clone()));
+    if merged.replicas > current.replicas || merged.zones != current.zones {
+        check_placement(&keyspace.name, merged.replicas(), zones_of(&merged), cluster)?;
     }
     // Only a run that leaves the keyspace open beside a locked default one declares that. So a file that was applied by
     // version 0.4.0, which lacks the setting, needs no change during an upgrade.
@@ -138,7 +139,7 @@ pub(super) fn delete(
 
 fn check_leader_zone(keyspace: &Keyspace, cluster: &Surroundings) -> Result<(), Error> {
     let zone = keyspace.settings.leader_zone.as_deref().unwrap_or_default();
-    if !zone.is_empty() && cluster.zones.as_ref().is_some_and(|zones| !zones.contains(zone)) {
+    if !zone.is_empty() && cluster.zones.as_ref().is_some_and(|zones| zones.iter().all(|known| known != zone)) {
         return Err(Error::Refused(format!(
             "keyspace {} has leader-zone {zone:?}, but no member is there",
             keyspace.name
@@ -147,14 +148,23 @@ fn check_leader_zone(keyspace: &Keyspace, cluster: &Surroundings) -> Result<(), 
     Ok(())
 }
 
-fn check_replicas(keyspace: &Keyspace, cluster: &Surroundings) -> Result<(), Error> {
-    match keyspace.settings.replicas {
-        Some(replicas) if replicas as usize > cluster.members => Err(Error::Refused(format!(
-            "keyspace {} needs {replicas} members for its replicas, and the cluster has {}",
-            keyspace.name, cluster.members
-        ))),
-        Some(_) | None => Ok(()),
+/// Empty if all zones are allowed.
+pub(super) fn zones_of(settings: &KeyspaceSettings) -> &[String] {
+    settings.zones.as_ref().map_or(&[], |zones| &zones.names)
+}
+
+/// Only the server knows which members are up and have room, so it may still refuse the step.
+fn check_placement(name: &str, replicas: u32, zones: &[String], cluster: &Surroundings) -> Result<(), Error> {
+    let (members, place) = match &cluster.zones {
+        Some(known) if !zones.is_empty() => (known.iter().filter(|zone| zones.contains(zone)).count(), " in its zones"),
+        Some(_) | None => (cluster.members, ""),
+    };
+    if replicas as usize > members {
+        return Err(Error::Refused(format!(
+            "keyspace {name} needs {replicas} members for its replicas, and the cluster has {members}{place}"
+        )));
     }
+    Ok(())
 }
 
 /// The key and value of each setting. Two values have the same text exactly if they mean the same.

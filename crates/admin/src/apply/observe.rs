@@ -135,8 +135,8 @@ pub(super) async fn check_new_names(client: &Client, names: Vec<String>) -> Resu
     listed.map(drop).map_err(Error::during("cannot create the declared keyspaces"))
 }
 
-/// The zones of all members. `None` if one does not respond.
-pub(super) async fn zones(client: &Client) -> Result<Option<BTreeSet<String>>, Error> {
+/// The zone of each member. `None` if one does not respond.
+pub(super) async fn zones(client: &Client) -> Result<Option<Vec<String>>, Error> {
     let overview = client.overview().cluster_overview(Default::default()).await;
     let members = overview.map_err(Error::during("cannot look up the members' zones"))?.members;
     Ok(members.into_iter().map(|member| Some(member.report?.zone)).collect())

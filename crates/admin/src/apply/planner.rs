@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use super::auth_plan::{AuthPlanner, Caller};
 use super::desired::{Keyspace, Scope};
 use super::execute::Executor;
-use super::keyspace_plan::{self, Surroundings};
+use super::keyspace_plan::{self, Surroundings, zones_of};
 use super::lock_order;
 use super::observe::{self, Observed};
 use super::step::Steps;
@@ -152,7 +152,9 @@ impl<'a> Planner<'a> {
         let new_names = declared.iter().map(|keyspace| keyspace.name.clone()).filter(is_new).collect();
         observe::check_new_names(&session.client, new_names).await?;
         let members = session.client.cluster().member_list(MemberListRequest { linearizable: true }).await;
-        let needs_zones = declared.iter().any(|keyspace| keyspace.settings.leader_zone.is_some());
+        let current = existing.iter().filter_map(|status| status.settings.as_ref());
+        let needs_zones = declared.iter().any(|keyspace| keyspace.settings.leader_zone.is_some())
+            || declared.iter().map(|keyspace| &keyspace.settings).chain(current).any(|it| !zones_of(it).is_empty());
         let surroundings = Surroundings {
             zones: if needs_zones { observe::zones(&session.client).await? } else { None },
             members: members.map_err(Error::during("cannot list the members"))?.members.len(),

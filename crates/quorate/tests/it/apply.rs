@@ -297,12 +297,22 @@ mod slow {
         assert!(error.contains("needs 3 members"), "{error}");
         let error = site.refused("roles: [{name: r}]\nkeyspaces: [{name: a, leader-zone: zz}]", "", 1);
         assert!(error.contains("no member is there"), "{error}");
+        for (name, flags) in [("a", ""), ("b", ""), ("b", "--dry-run")] {
+            let file = format!("roles: [{{name: r}}]\nkeyspaces: [{{name: {name}, zones: [nowhere]}}]");
+            let error = site.refused(&file, flags, 1);
+            assert!(error.contains("has 0 in its zones"), "{error}");
+        }
         assert_eq!(site.ok("role list"), "");
-        site.write("cluster.yaml", "roles: [{name: r}]\nkeyspaces: [{name: b, zones: [nowhere]}]");
+
+        // Only the server knows that no member can take a replica.
+        let members = site.ok("member list");
+        site.ok(&format!("member drain --no-wait {}", members.split(',').next().unwrap()));
+        site.write("cluster.yaml", "roles: [{name: r}]\nkeyspaces: [{name: b}]");
         let output = site.run("apply -f cluster.yaml -w json");
         let report: Value = serde_json::from_slice(&output.stdout).unwrap();
         assert_eq!((output.status.code(), &report["changes"][0]["name"]), (Some(1), &json!("r")));
-        assert!(report["error"].as_str().unwrap().contains("keyspace b"), "{report}");
+        let error = report["error"].as_str().unwrap();
+        assert!(error.contains("keyspace b") && error.contains("cancel the drain of"), "{report}");
     }
 
     #[test]

@@ -45,19 +45,23 @@ pub(crate) struct Unplaceable {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Shortage {
     DiskSpace { members: Vec<String> },
-    Members { available: usize, zones: Vec<String> },
+    Members { available: usize, zones: Vec<String>, draining: Vec<String> },
 }
 
 impl fmt::Display for Shortage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::DiskSpace { members } => write!(f, "there is not enough disk space on {}", members.join(", ")),
-            Self::Members { available, zones } => {
+            Self::Members { available, zones, draining } => {
                 let zones = if zones.is_empty() { String::new() } else { format!(" in zones {}", zones.join(", ")) };
                 match available {
-                    1 => write!(f, "1 member{zones} is up and not draining"),
-                    _ => write!(f, "{available} members{zones} are up and not draining"),
+                    1 => write!(f, "1 member{zones} is up and not draining")?,
+                    _ => write!(f, "{available} members{zones} are up and not draining")?,
                 }
+                if draining.is_empty() {
+                    return Ok(());
+                }
+                write!(f, "; add a member, or cancel the drain of {}", draining.join(", "))
             }
         }
     }
@@ -82,7 +86,9 @@ pub(crate) fn check(record: &KeyspaceRecord, catalog: &Catalog, survey: &Survey)
     let shortage = if available >= wanted {
         Shortage::DiskSpace { members: full.into_iter().map(|id| survey.name(id)).collect() }
     } else {
-        Shortage::Members { available, zones: settings::zones(record).to_vec() }
+        let allowed = survey.members.iter().filter(|(_, member)| settings::allows_zone(record, &member.zone));
+        let draining = allowed.filter(|(id, _)| catalog.is_draining(**id)).map(|(id, _)| survey.name(*id)).collect();
+        Shortage::Members { available, zones: settings::zones(record).to_vec(), draining }
     };
     Err(Unplaceable { keyspace: record.name.clone(), wanted, shortage })
 }
