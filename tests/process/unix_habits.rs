@@ -191,6 +191,7 @@ fn a_dash_names_standard_input() {
     home.run("echo 'two words' | quorate keyspace create a --root-password-file -");
     home.run("quorate --keyspace a --user 'root:two words' get key");
     assert!(home.run("echo 'name: piped' | quorate config dump -").contains("piped"));
+    home.fails("quorate config dump - -o json < /dev/null", "give one file as the last argument");
     home.fails("echo 'election-timeout: soon' | quorate config check -", "election-timeout");
     home.run("printf %064d 7 >key; cat key | quorate snapshot save sealed --keyspace default --encryption-key-file -");
     home.run("quorate snapshot status sealed --encryption-key-file key");

@@ -62,7 +62,7 @@ impl ConfigCommand {
     pub fn run(self) -> Result<(), CliError> {
         match self {
             ConfigCommand::Check(args) => {
-                let warnings = quorate_server::check(args.for_server(), environment().map_err(config_error)?)
+                let warnings = quorate_server::check(args.for_server()?, environment().map_err(config_error)?)
                     .map_err(config_error)?;
                 for warning in warnings {
                     eprintln!("Warning: {warning}");
@@ -74,8 +74,9 @@ impl ConfigCommand {
                     Output::Yaml => DumpFormat::Yaml,
                     Output::Json => DumpFormat::Json,
                 };
-                let text = quorate_server::dump(args.server.for_server(), environment().map_err(config_error)?, format)
-                    .map_err(config_error)?;
+                let text =
+                    quorate_server::dump(args.server.for_server()?, environment().map_err(config_error)?, format)
+                        .map_err(config_error)?;
                 write(text.as_bytes(), std::io::stdout().lock())
             }
         }
@@ -84,19 +85,20 @@ impl ConfigCommand {
 
 impl ServerArgs {
     /// Converts to server arguments. A single argument that is not an option names a configuration file.
-    fn for_server(self) -> Vec<OsString> {
+    fn for_server(self) -> Result<Vec<OsString>, CliError> {
+        let is_file = |argument: &OsString| argument == "-" || !argument.as_encoded_bytes().starts_with(b"-");
         match self.arguments.as_slice() {
-            [file] if file == "-" || !file.as_encoded_bytes().starts_with(b"-") => {
-                vec!["--config-file".into(), file_or_stdin(file.as_ref()).into()]
-            }
-            _ => self.arguments,
+            [file] if is_file(file) => Ok(vec!["--config-file".into(), file_or_stdin(file.as_ref()).into()]),
+            [file, extra, ..] if is_file(file) => Err(CliError::failed(format!(
+                "{extra:?} follows the file; give one file as the last argument, or else only server options"
+            ))),
+            _ => Ok(self.arguments),
         }
     }
 }
 
 /// The variables that may set server options. A value that is not UTF-8 is an error: skipping `ETCD_DATA_DIR` would
-/// start
-/// the member on the wrong directory.
+/// start the member on the wrong directory.
 pub fn environment() -> Result<Vec<(String, String)>, StartError> {
     let server = quorate_server::command();
     let is_option = |name: &str| {
