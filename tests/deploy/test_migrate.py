@@ -218,6 +218,19 @@ def catch_up(follower, writes, is_done):
     assert follower.process.poll() is None, follower.output()
 
 
+def wait_while_replaying(follower, is_done):
+    """Has no deadline while the target advances, because an unoptimized server replays a few hundred writes a second."""
+
+    def target():
+        return re.findall(r"target revision (\d+)", follower.output())[-1]
+
+    def wait_for_progress(before):
+        wait_for("the target to advance", lambda: is_done() or target() != before, timeout=600)
+
+    while not is_done():
+        wait_for_progress(target())
+
+
 @pytest.fixture
 def report(capsys):
     def show(text):
@@ -317,7 +330,6 @@ def test_lag_under_a_write_benchmark(etcd, daemons, work, report):
     throughput = re.search(r"\d+ writes/s", benchmark.stdout)
     assert throughput, benchmark
     # etcd answers nothing while it deletes, and a cutover does not wait out an outage.
-    verified_empty = "Verified all 0 keys"
-    wait_for("the verification of the delete", lambda: follower.output().count(verified_empty) > 1, timeout=600)
+    wait_while_replaying(follower, lambda: follower.output().count("Verified all 0 keys") > 1)
     seconds = cut_over(follower)
     report(f"{throughput[0]}: cutover {seconds:.1f} s, {peak_lag(follower)}")

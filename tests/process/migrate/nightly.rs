@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use quorate_client::{Client, ConnectOptions, PutOptions};
 use quorate_proto::authpb::Permission;
 use quorate_proto::etcdserverpb::*;
@@ -31,6 +32,27 @@ async fn write_until(client: Client, writer: usize, stop: Arc<AtomicBool>) {
 async fn wait_for_progress(follower: &Process, source: &Cluster, target: &Cluster) {
     let goal = revision(&source.client).await + 20;
     wait_while_running(follower, "more revisions", async || revision(&target.client).await >= goal).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_target_that_is_far_behind_does_not_read_each_write_from_the_source() {
+    const WRITES: usize = 25_000;
+    let Some([_, etcd]) = etcd_versions() else { return };
+    let (source, target) = tokio::join!(Cluster::start(&etcd, 1, &[]), Cluster::quorate(1));
+    let put = |number: usize| source.client.put(number.to_string(), "", None);
+    stream::iter(0..WRITES).map(put).buffer_unordered(64).map_ok(drop).try_collect::<()>().await.unwrap();
+    let migrate = Migrate::new(&source, &target);
+    let follower = migrate.start(&[]);
+    for goal in (0..=WRITES as i64).step_by(1000) {
+        wait_while_running(&follower, "more revisions", async || revision(&target.client).await > goal).await;
+    }
+    migrate.expect(&["--cutover"], 0, "Cutover complete");
+
+    let metrics = source.metrics();
+    let reads = metrics.lines().find_map(|line| line.strip_prefix(r#"grpc_server_started_total{grpc_method="Range""#));
+    let reads: usize = reads.unwrap().rsplit(' ').next().unwrap().parse().unwrap();
+    assert!(reads < WRITES * 3 / 4, "{reads} reads");
+    assert_same(&source.client, &target.client).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -129,6 +129,7 @@ pub async fn report_lag(migration: &Migration) -> Result<!> {
             }
             let applied = migration.applied.get();
             let source = found.max(applied);
+            migration.newest.set(source);
             if samples.len() < LAG_SAMPLES_MAX {
                 samples.push_back((source, Instant::now()));
             }

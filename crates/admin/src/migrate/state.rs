@@ -57,6 +57,8 @@ pub struct Migration {
     pub txn_ops_max: usize,
     /// Held while revisions are in flight, and while a lease is revoked for having no keys.
     pub writing: Mutex<()>,
+    /// The source's revision, as of about a second ago.
+    pub newest: SharedRevision,
     /// The revision that the target has reached.
     pub applied: SharedRevision,
     /// The newest revision at which all keys are known to match, or 0.
@@ -73,6 +75,7 @@ impl Migration {
             target,
             txn_ops_max,
             writing: Mutex::default(),
+            newest: SharedRevision::default(),
             applied: SharedRevision::default(),
             verified: SharedRevision::default(),
             changed: parking_lot::Mutex::default(),

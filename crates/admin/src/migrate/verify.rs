@@ -29,12 +29,18 @@ const READS_MAX: usize = 64;
 
 /// Fewer changed keys are always compared one by one.
 const BULK_KEYS_MIN: usize = 10_000;
+/// Changed keys are not compared while the target is more revisions behind.
+const LAG_MAX: i64 = 10_000;
 const COUNT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Advances [`Migration::verified`], and fails at the first difference.
 pub async fn verify(migration: &Migration) -> Result<!> {
     let retries = Retries::new(&migration.target.reporter);
     loop {
+        // A read for each write would slow the replay down, and the source too: it may be past a bulk delete by now.
+        while migration.newest.get() - migration.applied.get() > LAG_MAX && migration.changed.lock().is_some() {
+            sleep(PASS_INTERVAL).await;
+        }
         let revision = migration.applied.get();
         let changed = migration.changed.lock().replace(BTreeSet::new());
         match changed {
