@@ -207,6 +207,37 @@ mod slow {
     }
 
     #[tokio::test(flavor = "multi_thread")]
+    async fn a_stale_survivor_neither_hides_a_new_keyspace_nor_revives_a_deleted_one() {
+        let Some(archive) = Archive::new() else { return };
+        let mut cluster = archive.start_encrypted(3).await;
+        let cli = archive.cli(&cluster);
+        cli.run("keyspace create gone");
+        archive.write_all(&cluster, &["default", "gone"], "old").await;
+        let survivor = crate::keyspace_cli::Cli { endpoint: cluster.endpoint(2), ..archive.cli(&cluster) };
+        survivor.run("--keyspace gone get k");
+        cluster.terminate(2).await;
+        cli.run("keyspace delete gone --purge --yes");
+        cli.run("keyspace create late --replicas 2");
+        archive.write_all(&cluster, &["default", "late"], "archived").await;
+        (0..2).for_each(|member| cluster.kill9(member));
+        cluster.restart(2);
+        eventually("a plan", async || archive.attempt(&cluster, &["recover", "--dry-run"]).1.contains("gone")).await;
+
+        let output = archive.recover(&cluster, &["--yes"], false, "Keyspace default recovered");
+        assert!(output.contains("cannot recover keyspace gone: the backup shows that it was deleted"), "{output}");
+        assert!(!output.contains("Keyspace gone recovered"), "{output}");
+        survivor.run("keyspace delete gone --purge --yes");
+        let (_, advice) = output.split_once("`quorate keyspace restore late URL").expect(&output);
+        let (flags, _) = advice.split_once('`').unwrap();
+        let (url, key) = (archive.url(), archive.key_flag());
+        let words: Vec<_> =
+            ["keyspace", "restore", "late", &url, &key].into_iter().chain(flags.split_whitespace()).collect();
+        let (has_succeeded, text) = archive.attempt(&cluster, &words);
+        assert!(has_succeeded, "{text}");
+        assert_eq!(read(&cluster, "late").await, "archived");
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
     async fn a_catalog_only_survivor_gets_the_default_keyspace_from_the_archive() {
         let Some(archive) = Archive::new() else { return };
         let join = |peers: &[String], _: &[String]| vec![format!("--join={}", peers[0]), "--cluster-size=1".to_owned()];

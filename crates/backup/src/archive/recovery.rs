@@ -83,12 +83,15 @@ impl Archive {
             }
             let id = other.home.timeline();
             history.warnings.push(format!(
-                "timeline {id} of the backup has another history of this cluster, which is left out; compare them \
-                 with `quorate backup list`, and get its writes with `quorate keyspace restore --timeline {id}`"
+                "timeline {id} of the backup has another history of this cluster, which the recovery does not read; \
+                 compare them with `quorate backup list`, and get any writes that only it has with `quorate keyspace \
+                 restore --timeline {id}`"
             ));
             // A leader found a copy's writes in this timeline, and went on in the other one.
             if branch(other.origin) != branch(own.origin) && id > own.home.timeline() {
                 history.keyspaces.clear();
+                history.existing.clear();
+                history.deleted.clear();
                 history
                     .warnings
                     .push(format!("timeline {timeline} is left out too, because a copy may have written its end"));
@@ -155,6 +158,8 @@ impl Archive {
                 Choice::NotArchived => choose_from_earlier(earlier, known, Target::Latest),
                 choice => choice,
             };
+            let ids = if matches!(choice, Choice::Absent(_)) { &mut history.deleted } else { &mut history.existing };
+            ids.insert(name.to_owned(), known.listed.id);
             let problem = match choice {
                 Choice::Restore { track, span, ends_early } => {
                     let revision = span.end_revision;

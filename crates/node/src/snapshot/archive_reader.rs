@@ -98,6 +98,10 @@ pub struct ArchivedHistory {
     pub is_retired: bool,
     /// The keyspaces that can be replayed, including the default one.
     pub keyspaces: Vec<ArchivedKeyspace>,
+    /// The ID of each named keyspace that exists, including those that cannot be replayed.
+    pub existing: BTreeMap<String, GroupId>,
+    /// The ID of each that was deleted, unless another has taken its name.
+    pub deleted: BTreeMap<String, GroupId>,
     /// Why a keyspace is missing or incomplete, by its name.
     pub problems: BTreeMap<String, String>,
     /// About the history as a whole.

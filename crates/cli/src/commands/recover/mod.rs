@@ -73,7 +73,8 @@ impl RecoverArgs {
         } else {
             describe_result(&planned, &result).iter().try_for_each(|line| print_line(printable(line)))?;
         }
-        if let Some(revision) = result.keyspaces.iter().map(|keyspace| keyspace.new_revision).max() {
+        let jumped = result.keyspaces.iter().filter(|keyspace| !keyspace.keeps_history);
+        if let Some(revision) = jumped.map(|keyspace| keyspace.new_revision).max() {
             crate::hints::note_revision_jump(Some(revision));
         }
         let failures = describe_failures(&result, executes);

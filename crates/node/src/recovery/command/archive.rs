@@ -48,6 +48,7 @@ impl ArchiveCalls {
             Ok(history) => history,
             Err(error) => return plan.response.warnings.push(unreadable(&error)),
         };
+        plan.compare_catalogs(picture, &history);
         let open: Vec<_> = history
             .keyspaces
             .iter()

@@ -1,6 +1,6 @@
 //! Amends a [`Plan`] with what the cluster's own archive has. Pure.
 
-use super::{Plan, Take, first_revision, new_entry, survivor_choice};
+use super::{Plan, Take, blocked, first_revision, new_entry, survivor_choice};
 use crate::common::keyspace_kind::KeyspaceKind;
 use crate::fleet::{DEFAULT_KEYSPACE, settings};
 use crate::recovery::picture::{Picture, View};
@@ -35,6 +35,43 @@ pub(super) fn highest_revision(history: &ArchivedHistory, name: &str) -> i64 {
 }
 
 impl Plan {
+    /// Blocks the keyspaces that were created or deleted after the survivors last heard from a leader.
+    pub fn compare_catalogs(&mut self, picture: &Picture, history: &ArchivedHistory) {
+        let newest = &picture.views[self.newest];
+        // In a split brain, the archive may be the other side's.
+        if self.survivor.is_some() && !self.ends_split_brain {
+            for (name, id) in &history.deleted {
+                if newest.catalog.find(name).is_none_or(|record| record.id != id.get()) {
+                    continue;
+                }
+                self.choices.retain(|choice| choice.keyspace_id != id.get());
+                self.response.keyspaces.retain(|entry| entry.name != *name);
+                let obstacle = format!(
+                    "the backup shows that it was deleted, which no survivor knows. After the recovery, delete it \
+                     again, or bring it back with `quorate keyspace recover {name}`"
+                );
+                self.response.keyspaces.push(blocked(name, obstacle));
+            }
+        }
+        let relatives = picture.views.iter().filter(|view| view.standing.cluster_id == newest.standing.cluster_id);
+        for (name, id) in &history.existing {
+            if relatives.clone().any(|view| view.catalog.has_allocated(id.get())) {
+                continue;
+            }
+            let obstacle = if history.keyspaces.iter().any(|keyspace| keyspace.id == *id) {
+                format!(
+                    "no survivor knows it, but the backup has it. After the recovery, run `quorate keyspace restore \
+                     {name} URL --timeline {} --replicas 1`, and raise that number once there are more members",
+                    history.timeline
+                )
+            } else {
+                let problem = history.problems.get(name).map_or("the backup lacks its data", String::as_str);
+                format!("no survivor knows it, and {problem}")
+            };
+            self.response.keyspaces.push(blocked(name, obstacle));
+        }
+    }
+
     /// Raises the revisions above the archive's, and says what the recovery does not take from there.
     pub fn note_archive(&mut self, picture: &Picture, history: &ArchivedHistory, now_ms: u64) {
         let catalog = &picture.views[self.newest].catalog;
@@ -57,13 +94,6 @@ impl Plan {
             let may_have_more = !is_restorable || highest > entry.revision;
             let problem = history.problems.get(&entry.name).filter(|_| may_have_more);
             self.response.warnings.extend(problem.map(|problem| format!("keyspace {}: {problem}", entry.name)));
-        }
-        for keyspace in &history.keyspaces {
-            if KeyspaceKind::of_name(&keyspace.name).is_in_catalog() && !catalog.has_allocated(keyspace.id.get()) {
-                self.response
-                    .warnings
-                    .push(format!("the backup has a keyspace {} that no survivor knows; {HOW_TO_GET}", keyspace.name));
-            }
         }
         self.response.warnings.extend(history.warnings.iter().cloned());
     }

@@ -57,7 +57,11 @@ pub(in crate::recovery) fn plan_restore(
     for (name, problem) in &history.problems {
         let exists = picture.views[plan.newest].catalog.find(name).is_some();
         if !exists && history.keyspaces.iter().all(|keyspace| keyspace.name != *name) {
-            plan.response.keyspaces.push(blocked(name, problem.clone()));
+            let mut obstacle = problem.clone();
+            if KeyspaceKind::of_name(name).is_in_catalog() {
+                obstacle.push_str(". To finish without its data, create it again and repeat the command");
+            }
+            plan.response.keyspaces.push(blocked(name, obstacle));
         }
     }
     Ok(plan)
