@@ -145,6 +145,10 @@ async fn status_tells_that_it_has_not_checked_the_members_behind_a_proxy() {
     let status = String::from_utf8(output.stdout).unwrap();
     assert!(status.contains("WARNING, 0 of 1 voters up, 1 not checked"), "{status}");
     assert!(status.contains("no member was checked"), "{status}");
+
+    let restart = quorate.output(&["check", "restart", &format!("--endpoints={}", proxy.address)]);
+    let error = String::from_utf8(restart.stderr).unwrap();
+    assert!(!restart.status.success() && error.contains("the endpoint is a proxy"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -128,6 +128,9 @@ impl Client {
                 Err(error) => failures.push((url, error)),
             }
         }
+        let mut errors =
+            failures.iter().map(|(_, error)| error).chain(fallback_results.iter().filter_map(|it| it.as_ref().err()));
+        let rejection = errors.find(|error| matches!(error, Error::Rejected { .. })).cloned();
         probes.extend(fallback_results.into_iter().flatten());
         let foreign_endpoints = remove_foreign(&mut probes);
         // The leader's view is the most recent. A member of a new cluster may not have known the members yet.
@@ -136,8 +139,8 @@ impl Client {
             if !probes.is_empty() {
                 return Ok(Observation::unavailable(NOT_READY));
             }
-            if let Some((_, error)) = failures.iter().find(|(_, error)| matches!(error, Error::Rejected { .. })) {
-                return Err(error.clone());
+            if let Some(error) = rejection {
+                return Err(error);
             }
             let reason =
                 failures.first().map_or_else(|| "no member has a client URL".into(), |(_, error)| error.to_string());
@@ -310,6 +313,10 @@ fn observe_member(member: &Member, best: &Probe, probes: &[Probe], failure: Opti
         report: direct.map(|probe| probe.report.clone()).unwrap_or_default(),
         ..MemberObservation::default()
     };
+    // A gRPC proxy lists itself, without an ID.
+    if member.id == 0 {
+        return observed;
+    }
     // Prefer the peer's view, whose indexes were all sampled at the same moment. `engine` is empty if the peer did not
     // respond.
     if let Some(peer) = as_peer.filter(|peer| !peer.engine.is_empty()) {

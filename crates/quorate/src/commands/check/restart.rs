@@ -112,6 +112,10 @@ impl RestartArgs {
 
     /// Leaves out names that have not joined yet, as when a rollout also adds members.
     fn order(&self, survey: &Survey) -> Result<Vec<String>, CliError> {
+        // A gRPC proxy lists itself, without an ID.
+        if survey.members.iter().any(|member| member.id == 0) {
+            return Err(CliError::failed("the endpoint is a proxy, which hides the members; give a member's address"));
+        }
         if self.members.is_empty() {
             let own = survey.members.iter().find(|member| member.id == survey.served_by);
             let own = own.ok_or_else(|| CliError::failed("the endpoint is no longer a member"))?;
