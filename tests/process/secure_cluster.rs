@@ -31,6 +31,7 @@ fn the_page_starts_a_cluster_with_everything_on() {
     assert_eq!(status["members"][0]["version"], env!("CARGO_PKG_VERSION"), "{status}");
     home.run("if grep -r a-value-in-plaintext cluster backup; then false; fi");
     let dump = home.run("quorate config dump cluster/members/127.0.0.1/quorate.yaml");
+    home.run("quorate config dump cluster/members/127.0.0.1/quorate.yaml | quorate config check -");
     assert!(dump.contains("auto-compaction-retention: \"1h\""), "{dump}");
 
     // The context's certificate does not go to endpoints that are given separately.

@@ -91,7 +91,9 @@ fn line(out: &mut String, depth: usize, key: &str, settings: &Settings, flag: &F
 }
 
 fn value(settings: &Settings, flag: &Flag) -> Value {
-    let text = settings.text(flag.name);
+    // Its default gives way to `name`, `join` and discovery, so a file that spelled it out beside those would be rejected.
+    let is_derived = flag.name == "initial-cluster" && !settings.is_set(flag.name);
+    let text = if is_derived { "" } else { settings.text(flag.name) };
     let text = if flag.name == "data-dir" { text.replace("${name}", settings.text("name")) } else { text.to_owned() };
     match flag.kind {
         Kind::Bool => settings.boolean(flag.name).map_or(Value::String(text), Value::Bool),
