@@ -88,15 +88,18 @@ pub fn merge(settings: &mut Settings, path: &str, others: Vec<Given>) -> Result<
     Ok(())
 }
 
+/// Sample files spell out every default, so such a line says nothing about what the operator wants.
+fn is_in(file: &Settings, name: &str) -> bool {
+    flags::find(name).is_some_and(|flag| !flag.is_default(file.text(name)))
+}
+
 fn fate(file: &Settings, given: &Given) -> Fate {
     let name = given.flag.name;
-    // Sample files spell out every default, so such a line says nothing about what the operator wants.
-    let is_in_file = |name: &str| flags::find(name).is_some_and(|flag| !flag.is_default(file.text(name)));
     let is_for_one_start = name.starts_with("force-new-cluster") && given.source == Source::Flag;
     if is_for_one_start || name == "allow-plaintext" {
         return Fate::Applied;
     }
-    if is_in_file(name) || (KEY_SOURCES.contains(&name) && KEY_SOURCES.iter().any(|name| is_in_file(name))) {
+    if is_in(file, name) || (KEY_SOURCES.contains(&name) && KEY_SOURCES.iter().any(|name| is_in(file, name))) {
         return Fate::Ignored;
     }
     if name.starts_with("encryption-") || matches!(name, "memory-mib" | "rejoin-on") {
@@ -107,7 +110,7 @@ fn fate(file: &Settings, given: &Given) -> Fate {
 
 /// Refuses to create a member in another place than its command line names. One that exists stays where it is.
 pub fn check_first_start(settings: &Settings, config: &ServerConfig) -> Result<(), StartError> {
-    match settings.overridden_flags.iter().find(|name| PLACEMENT.contains(name) && !settings.is_set(name)) {
+    match settings.overridden_flags.iter().find(|name| PLACEMENT.contains(name) && !is_in(settings, name)) {
         Some(name) if config.is_first_start() => Err(StartError::config(refusal(&format!("--{name}")))),
         Some(_) | None => Ok(()),
     }
@@ -164,6 +167,7 @@ mod tests {
             ("", &[], &[("QUORATE_BACKUP_URL", "file:///backup")], "QUORATE_BACKUP_URL"),
             ("client-cert-auth: false", &[], &[("ETCD_CLIENT_CERT_AUTH", "1")], "ETCD_CLIENT_CERT_AUTH"),
             ("", &["--data-dir=/data"], &[], "--data-dir"),
+            ("initial-cluster-state: new", &["--initial-cluster-state=existing"], &[], "--initial-cluster-state"),
         ] {
             let error = start(file, args, env).unwrap_err();
             assert!(error.contains(&format!("{named} would have no effect")), "{error}");
