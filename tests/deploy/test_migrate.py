@@ -219,7 +219,7 @@ def catch_up(follower, writes, is_done):
 
 
 def wait_while_replaying(follower, is_done):
-    """Has no deadline while the target advances, because an unoptimized server replays a few hundred writes a second."""
+    """Has no deadline while the target advances, because an unoptimized server needs minutes to catch up."""
 
     def target():
         return re.findall(r"target revision (\d+)", follower.output())[-1]
