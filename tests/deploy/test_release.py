@@ -175,6 +175,10 @@ def make_leader(cluster, index):
     wait_for(f"n{index + 1} to lead", lambda: cluster.leader() == index)
 
 
+def wait_for_purge(wal):
+    wait_for("the log to shrink", lambda: sum(file.stat().st_size for file in wal.iterdir()) < 1 << 20)
+
+
 def test_amd64_and_arm64_members_form_one_cluster(artifacts, daemons, work, monkeypatch):
     amd64, arm64 = (command(unpack_tarball(artifacts, it, work) / "bin/quorate", it) for it in MACHINES)
     monkeypatch.setenv("QUORATE_DIAL_TIMEOUT", "30s")
@@ -222,6 +226,7 @@ def test_amd64_and_arm64_members_form_one_cluster(artifacts, daemons, work, monk
         # Many times the retained log.
         for _ in range(12):
             write(1, 16)
+        wait_for_purge(work / f"n{leader + 1}/wal")
         cluster.start(lagging)
         cluster.wait_ready(lagging)
         assert_replicas_equal()
