@@ -229,7 +229,8 @@ mod slow {
         survivor.run("keyspace delete gone --purge --yes");
         let (_, advice) = output.split_once("`quorate keyspace restore late URL").expect(&output);
         let (flags, _) = advice.split_once('`').unwrap();
-        let (url, key) = (archive.url(), archive.key_flag());
+        let url = archive.url();
+        let key = archive.key_flag();
         let words: Vec<_> =
             ["keyspace", "restore", "late", &url, &key].into_iter().chain(flags.split_whitespace()).collect();
         let (has_succeeded, text) = archive.attempt(&cluster, &words);
