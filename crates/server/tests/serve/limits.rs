@@ -325,6 +325,28 @@ async fn open_stream(mut client: WatchClient<Channel>) -> Result<OpenStream, Sta
 }
 
 #[tokio::test]
+async fn clients_that_leak_keep_alive_streams_leave_room_for_the_stream_of_another() {
+    let server = start(&["--max-concurrent-requests=400"]).await;
+    let mut innocent = server.lease().await;
+    let id = innocent.lease_grant(pb::LeaseGrantRequest { ttl: 600, id: 0 }).await.unwrap().into_inner().id;
+    let renewal = || tokio_stream::once(pb::LeaseKeepAliveRequest { id }).chain(tokio_stream::pending());
+    let mut leaked = Vec::new();
+    // Each connection may have a quarter of the calls.
+    for _ in 0..4 {
+        let mut leaking = server.lease().await;
+        while let Ok(stream) = leaking.lease_keep_alive(renewal()).await {
+            leaked.push(stream);
+        }
+    }
+    assert_eq!(server.kv().await.put(put(1)).await.unwrap_err().message(), TOO_MANY);
+
+    let mut renewed = innocent.lease_keep_alive(renewal()).await.unwrap().into_inner();
+    assert_eq!(renewed.message().await.unwrap().unwrap().ttl, 600);
+    drop((leaked, renewed));
+    server.server.shutdown().await;
+}
+
+#[tokio::test]
 async fn concurrent_requests_are_limited_but_leave_room_for_renewals_and_probes() {
     let server = start(&["--max-concurrent-requests=2"]).await;
     let mut kv = server.kv().await;

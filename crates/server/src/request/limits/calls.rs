@@ -74,6 +74,9 @@ impl Load {
 
 /// Counts a call, in the allowance of its class if there is no other room.
 ///
+/// The last eighth of an allowance is for quiet connections. Otherwise a client that leaks streams would take all of it,
+/// and another that has to reopen its one stream would lose its lease.
+///
 /// # Errors
 /// There is no room in either. A renewal, watch or probe then gets `Unavailable`, so that clients keep their watches and
 /// locks and try again.
@@ -88,7 +91,8 @@ pub fn take_call(budget: &Budget, class: Class, load: Load) -> Result<Charge, St
     let allowance = allowance.ok_or_else(|| limit.rejection())?;
     let failure =
         |_| if matches!(allowance, Use::Remedies | Use::QuietCalls) { limit.rejection() } else { limit.stream_error() };
-    budget.try_charge(allowance, 1).map_err(failure)
+    let spare = if load == Load::Quiet { 0 } else { budget.cap(allowance) / 8 };
+    take_one(budget, allowance, spare).map_err(failure)
 }
 
 /// Counts a login whose request has arrived. A connection with many open calls leaves room for the logins of others.
@@ -97,9 +101,14 @@ pub fn take_call(budget: &Budget, class: Class, load: Load) -> Result<Charge, St
 /// The queue of logins is full.
 pub fn take_login(budget: &Budget, account: Option<&Arc<Account>>) -> Result<Charge, Status> {
     let spare = if account.is_some_and(|account| account.is_heavy()) { budget.cap(Use::Logins) / 16 } else { 0 };
-    let login = budget.try_charge(Use::Logins, 1 + spare).map_err(|_| Limit::LoginQueue.rejection())?;
-    login.resize(1);
-    Ok(login)
+    take_one(budget, Use::Logins, spare).map_err(|_| Limit::LoginQueue.rejection())
+}
+
+/// Charges one item, if `spare` more would fit too.
+fn take_one(budget: &Budget, purpose: Use, spare: usize) -> Result<Charge, Shortage> {
+    let charge = budget.try_charge(purpose, 1 + spare)?;
+    charge.resize(1);
+    Ok(charge)
 }
 
 #[cfg(test)]
@@ -131,8 +140,8 @@ mod tests {
             (Class::Renewal, 20, Code::Unavailable),
             (Class::Administration, 20, Code::ResourceExhausted),
         ] {
-            let taken = fill(&budget, class, Load::Light);
-            let failure = take_call(&budget, class, Load::Light).unwrap_err();
+            let taken = fill(&budget, class, Load::Quiet);
+            let failure = take_call(&budget, class, Load::Quiet).unwrap_err();
             assert_eq!((taken.len(), failure.code()), (count, code), "{class:?}");
             held.extend(taken);
         }
@@ -155,6 +164,7 @@ mod tests {
         let held = [Load::Heavy, Load::Light].map(|load| fill(&budget, Class::Read, load));
         assert_eq!(held.each_ref().map(Vec::len), [2867, 409]);
         assert!(Limit::Memory.has_rejected(&take_call(&budget, Class::Read, Load::Light).unwrap_err()));
-        assert_eq!(fill(&budget, Class::Renewal, Load::Light).len(), 64);
+        let renewals = [Load::Light, Load::Quiet].map(|load| fill(&budget, Class::Renewal, load));
+        assert_eq!(renewals.each_ref().map(Vec::len), [56, 8]);
     }
 }
