@@ -224,8 +224,14 @@ mod slow {
         eventually("a plan", async || archive.attempt(&cluster, &["recover", "--dry-run"]).1.contains("gone")).await;
 
         let output = archive.recover(&cluster, &["--yes"], false, "Keyspace default recovered");
-        assert!(output.contains("cannot recover keyspace gone: the backup shows that it was deleted"), "{output}");
+        let refusal = "cannot recover keyspace gone: the backup shows that it was deleted";
+        assert!(output.contains(refusal), "{output}");
         assert!(!output.contains("Keyspace gone recovered"), "{output}");
+        eventually("the new timeline's catalog", async || {
+            archive.timelines().get(1).is_some_and(|timeline| timeline["keyspaces"][0]["name"] == "gone")
+        })
+        .await;
+        archive.recover(&cluster, &["--yes"], false, refusal);
         survivor.run("keyspace delete gone --purge --yes");
         let (_, advice) = output.split_once("`quorate keyspace restore late URL").expect(&output);
         let (flags, _) = advice.split_once('`').unwrap();

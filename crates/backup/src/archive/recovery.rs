@@ -4,7 +4,7 @@ use super::choice::{choose, describe_timelines};
 use super::cluster::not_covered;
 use super::listing::Archive;
 use super::replay::Replayer;
-use super::selection::{Choice, Selected, choose_from_earlier, select};
+use super::selection::{Choice, Selected, choose_from_earlier, select, was_deleted_earlier};
 use super::target::Target;
 use crate::catalog::{Catalog, Span, branch};
 use crate::error::{BackupError, Result};
@@ -154,12 +154,17 @@ impl Archive {
                 entry.insert(keyspaces.settings(&self.location, keyring, version).await?);
             }
             let settings = versions[&version].get(&known.listed.id).cloned().unwrap_or_default();
+            let is_deleted = match choice {
+                Choice::Absent(_) => true,
+                Choice::NotArchived | Choice::NotCovered => was_deleted_earlier(earlier, known),
+                Choice::Restore { .. } | Choice::Damaged(_) => false,
+            };
+            let ids = if is_deleted { &mut history.deleted } else { &mut history.existing };
+            ids.insert(name.to_owned(), known.listed.id);
             let choice = match choice {
                 Choice::NotArchived => choose_from_earlier(earlier, known, Target::Latest),
                 choice => choice,
             };
-            let ids = if matches!(choice, Choice::Absent(_)) { &mut history.deleted } else { &mut history.existing };
-            ids.insert(name.to_owned(), known.listed.id);
             let problem = match choice {
                 Choice::Restore { track, span, ends_early } => {
                     let revision = span.end_revision;

@@ -75,12 +75,31 @@ pub(super) fn select(keyspaces: &Keyspaces, target: Target) -> BTreeMap<&str, Se
     selected
 }
 
+/// The same keyspace in another timeline. A forced cluster may have lost the end of its catalog, and then gives out an
+/// ID again.
+fn same_in<'a>(timeline: &'a Keyspaces, keyspace: &Known) -> Option<&'a Known> {
+    timeline.known.get(&keyspace.listed.id).filter(|known| known.listed.name == keyspace.listed.name)
+}
+
+/// Whether one of the `earlier` timelines, newest first, deleted a keyspace that has had no base since. A later one
+/// lists it again only if it began from a survivor that had missed the deletion.
+pub(super) fn was_deleted_earlier(earlier: &[Arc<Keyspaces>], keyspace: &Known) -> bool {
+    for timeline in earlier {
+        let Some(known) = same_in(timeline, keyspace) else { continue };
+        if timeline.deleted_ms(known).is_some() {
+            return true;
+        }
+        if known.tracks.iter().any(|track| !track.bases.is_empty()) {
+            return false;
+        }
+    }
+    false
+}
+
 /// Chooses for a keyspace that has no base in the target's timeline, as when it has had no leader since that began.
 /// `earlier` are the same cluster's timelines before it, newest first.
 pub(super) fn choose_from_earlier<'a>(earlier: &'a [Arc<Keyspaces>], keyspace: &Known, target: Target) -> Choice<'a> {
-    // A forced cluster may have lost the end of its catalog, and then gives out an ID again.
-    let same = earlier.iter().filter_map(|keyspaces| keyspaces.known.get(&keyspace.listed.id));
-    for known in same.filter(|known| known.listed.name == keyspace.listed.name) {
+    for known in earlier.iter().filter_map(|timeline| same_in(timeline, keyspace)) {
         match choose_span(known, target) {
             Choice::Restore { track, span, .. } => {
                 return Choice::Restore { track, ends_early: Some(Window::new(&span).end), span };

@@ -100,7 +100,8 @@ pub struct ArchivedHistory {
     pub keyspaces: Vec<ArchivedKeyspace>,
     /// The ID of each named keyspace that exists, including those that cannot be replayed.
     pub existing: BTreeMap<String, GroupId>,
-    /// The ID of each that was deleted, unless another has taken its name.
+    /// The ID of each that was deleted, unless another has taken its name. A recovery from a survivor that had missed
+    /// the deletion does not change that, until the keyspace is backed up again.
     pub deleted: BTreeMap<String, GroupId>,
     /// Why a keyspace is missing or incomplete, by its name.
     pub problems: BTreeMap<String, String>,

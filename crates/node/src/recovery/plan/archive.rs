@@ -39,13 +39,13 @@ impl Plan {
     pub fn compare_catalogs(&mut self, picture: &Picture, history: &ArchivedHistory) {
         let newest = &picture.views[self.newest];
         // In a split brain, the archive may be the other side's.
-        if self.survivor.is_some() && !self.ends_split_brain {
-            for (name, id) in &history.deleted {
-                if newest.catalog.find(name).is_none_or(|record| record.id != id.get()) {
-                    continue;
-                }
-                self.choices.retain(|choice| choice.keyspace_id != id.get());
-                self.response.keyspaces.retain(|entry| entry.name != *name);
+        let is_split = self.ends_split_brain || self.response.keyspaces.iter().any(|entry| !entry.sides.is_empty());
+        for (name, id) in &history.deleted {
+            let Some(record) = newest.catalog.find(name).filter(|record| record.id == id.get()) else { continue };
+            // A repeated command finds the default keyspace recovered, and must still leave this one alone.
+            let is_planned = self.response.keyspaces.iter().any(|entry| entry.name == *name);
+            if !is_split && (self.survivor.is_some() || is_planned) {
+                self.leave_out(record);
                 let obstacle = format!(
                     "the backup shows that it was deleted, which no survivor knows. After the recovery, delete it \
                      again, or bring it back with `quorate keyspace recover {name}`"

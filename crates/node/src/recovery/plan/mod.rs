@@ -85,12 +85,18 @@ impl Plan {
         let was_ready = |id| planned.get(id).is_some_and(|record| record.is_ready);
         let created = recovered.keyspaces().filter(|record| record.is_ready && !was_ready(record.id));
         let created: Vec<String> = created.map(|record| record.name.clone()).collect();
-        let is_deleted = |id| planned.get(id).is_some() && recovered.get(id).is_none();
-        self.choices.retain(|choice| !is_deleted(choice.keyspace_id));
-        self.response.keyspaces.retain(|entry| {
-            !created.contains(&entry.name) && !planned.find(&entry.name).is_some_and(|record| is_deleted(record.id))
-        });
+        self.response.keyspaces.retain(|entry| !created.contains(&entry.name));
+        for deleted in planned.keyspaces().filter(|record| recovered.get(record.id).is_none()) {
+            self.leave_out(deleted);
+        }
         created
+    }
+
+    /// Forgets what was planned for a named keyspace.
+    fn leave_out(&mut self, record: &KeyspaceRecord) {
+        self.choices.retain(|choice| choice.keyspace_id != record.id);
+        self.without_survivor.retain(|id| *id != record.id);
+        self.response.keyspaces.retain(|entry| entry.name != record.name);
     }
 
     /// Adds what depends on the final choice of sources.
