@@ -69,6 +69,11 @@ fn is_chosen<T: Default + PartialEq>(value: &T, default: T) -> bool {
     *value != default && *value != T::default()
 }
 
+/// The zones that a keyspace is restricted to. Empty if all are allowed.
+pub fn zones(settings: &KeyspaceSettings) -> &[String] {
+    settings.zones.as_ref().map_or(&[], |zones| &zones.names)
+}
+
 /// Sorts the names, and drops duplicates.
 pub fn zone_list(names: impl IntoIterator<Item = String>) -> ZoneList {
     let names: std::collections::BTreeSet<_> = names.into_iter().collect();

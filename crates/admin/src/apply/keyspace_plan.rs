@@ -4,7 +4,7 @@ use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
 use quorate_client::{KeyspaceSettings, KeyspaceStatus};
-use quorate_proto::settings::{REPLICAS_DEFAULT, merge, with_defaults};
+use quorate_proto::settings::{REPLICAS_DEFAULT, merge, with_defaults, zones};
 
 use super::change::{Action, Change, Kind};
 use super::desired::Keyspace;
@@ -39,7 +39,7 @@ pub(super) fn create<'a>(keyspace: &'a Keyspace, cluster: &Surroundings, steps: 
     settings.open = (cluster.is_auth_on && scope.auth == Some(false)).then_some(true);
     let must_start_locked = cluster.is_auth_on && !settings.open();
     let replicas = settings.replicas.unwrap_or(REPLICAS_DEFAULT.min(cluster.members as u32));
-    check_placement(name, replicas, zones_of(&settings), cluster)?;
+    check_placement(name, replicas, zones(&settings), cluster)?;
     check_leader_zone(keyspace, cluster)?;
     // With a password, the keyspace is protected from its first moment.
     let root_password = scope.root_password().filter(|_| cluster.is_auth_on || scope.auth == Some(true));
@@ -71,7 +71,7 @@ pub(super) fn update<'a>(
     let current = with_defaults(status.settings.clone().unwrap_or_default());
     let merged = with_defaults(merge(current.clone(), keyspace.settings.clone()));
     if merged.replicas > current.replicas || merged.zones != current.zones {
-        check_placement(&keyspace.name, merged.replicas(), zones_of(&merged), cluster)?;
+        check_placement(&keyspace.name, merged.replicas(), zones(&merged), cluster)?;
     }
     // Only a run that leaves the keyspace open beside a locked default one declares that. So a file that was applied by
     // version 0.4.0, which lacks the setting, needs no change during an upgrade.
@@ -146,11 +146,6 @@ fn check_leader_zone(keyspace: &Keyspace, cluster: &Surroundings) -> Result<(), 
         )));
     }
     Ok(())
-}
-
-/// Empty if all zones are allowed.
-pub(super) fn zones_of(settings: &KeyspaceSettings) -> &[String] {
-    settings.zones.as_ref().map_or(&[], |zones| &zones.names)
 }
 
 /// Only the server knows which members are up and have room, so it may still refuse the step.

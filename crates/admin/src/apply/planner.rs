@@ -8,12 +8,13 @@ use std::time::Duration;
 
 use quorate_client::Client;
 use quorate_proto::etcdserverpb::MemberListRequest;
+use quorate_proto::settings::zones;
 use tokio::time::sleep;
 
 use super::auth_plan::{AuthPlanner, Caller};
 use super::desired::{Keyspace, Scope};
 use super::execute::Executor;
-use super::keyspace_plan::{self, Surroundings, zones_of};
+use super::keyspace_plan::{self, Surroundings};
 use super::lock_order;
 use super::observe::{self, Observed};
 use super::step::Steps;
@@ -154,7 +155,7 @@ impl<'a> Planner<'a> {
         let members = session.client.cluster().member_list(MemberListRequest { linearizable: true }).await;
         let current = existing.iter().filter_map(|status| status.settings.as_ref());
         let needs_zones = declared.iter().any(|keyspace| keyspace.settings.leader_zone.is_some())
-            || declared.iter().map(|keyspace| &keyspace.settings).chain(current).any(|it| !zones_of(it).is_empty());
+            || declared.iter().map(|keyspace| &keyspace.settings).chain(current).any(|it| !zones(it).is_empty());
         let surroundings = Surroundings {
             zones: if needs_zones { observe::zones(&session.client).await? } else { None },
             members: members.map_err(Error::during("cannot list the members"))?.members.len(),

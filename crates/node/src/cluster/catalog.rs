@@ -238,7 +238,7 @@ pub(crate) fn votes(record: &KeyspaceRecord, is_up: impl Fn(&Replica) -> bool) -
 
 /// The zones that a keyspace is restricted to. Empty if it is not restricted.
 pub(crate) fn zones_of(record: &KeyspaceRecord) -> &[String] {
-    record.settings.as_ref().and_then(|settings| settings.zones.as_ref()).map_or(&[], |zones| &zones.names)
+    record.settings.as_ref().map_or(&[], quorate_proto::settings::zones)
 }
 
 fn is_tombstone_of(tombstone: &Tombstone, id: u32) -> bool {

@@ -51,7 +51,7 @@ pub(super) fn check(settings: &KeyspaceSettings) -> Result<(), KeyspaceError> {
     if settings.replicas.is_some_and(|replicas| !(1..=REPLICAS_MAX).contains(&replicas)) {
         return invalid(format!("the number of replicas must be between 1 and {REPLICAS_MAX}"));
     }
-    let zones = settings.zones.as_ref().map_or(&[][..], |zones| &zones.names);
+    let zones = settings::zones(settings);
     let is_zone = |zone: &String| (1..=ZONE_BYTES_MAX).contains(&zone.len()) && !zone.contains(char::is_control);
     if zones.len() > ZONES_MAX || !zones.iter().all(is_zone) {
         return invalid(format!(

@@ -4,9 +4,8 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use indicatif::BinaryBytes;
-use quorate_client::{
-    KeyspaceCreateResponse, KeyspaceRestoreResponse, KeyspaceSettings, KeyspaceStatus, ReplicaStatus,
-};
+use quorate_client::{KeyspaceCreateResponse, KeyspaceRestoreResponse, KeyspaceStatus, ReplicaStatus};
+use quorate_proto::settings::zones;
 use quorate_tls::ClientCa;
 use serde_json::{Value, json};
 
@@ -184,10 +183,6 @@ fn unmet_leader_zone(keyspace: &KeyspaceStatus) -> Option<String> {
 /// A member that has never started has no name.
 fn member_name(replica: &ReplicaStatus) -> String {
     if replica.member_name.is_empty() { format!("{:x}", replica.member_id) } else { replica.member_name.clone() }
-}
-
-fn zones(settings: &KeyspaceSettings) -> &[String] {
-    settings.zones.as_ref().map_or(&[], |zones| &zones.names)
 }
 
 fn describe_settings(keyspace: &KeyspaceStatus) -> [(&'static str, String); 11] {
