@@ -208,6 +208,9 @@ impl ObjectStore for Connection {
             return Err(failure("timed out"));
         }
         let put = async {
+            if self.outage() == Some(StoreOutage::UploadsRefused) {
+                return Err(failure("no space left"));
+            }
             self.bucket.check_unlocked(path).await?;
             if let Some(versions) = &mut self.bucket.state.lock().versions {
                 versions.put(path);

@@ -250,6 +250,9 @@ pub enum StoreOutage {
     ResponsesLost,
     /// Uploads time out, and take effect when the outage ends.
     UploadsDelayed,
+    /// Uploads fail while listings work, as in a full store. A listing precedes each upload, so the other outages
+    /// almost never lose one.
+    UploadsRefused,
 }
 
 /// The settings of a continuous backup.
@@ -482,9 +485,10 @@ impl Plan {
             retention: Duration::from_secs(*random.pick(&[0, 0, 10])),
             log_bytes: *random.pick(&[64 << 10, 64 << 20]),
         });
-        let family = FaultFamily { kinds: 3, chance: 500, max: 2 };
+        let family = FaultFamily { kinds: 4, chance: 500, max: 2 };
         self.faults.extend(draw_family(random, family, self.members, self.length, |random, kind, machine| {
-            let kind = [StoreOutage::Refused, StoreOutage::ResponsesLost, StoreOutage::UploadsDelayed][kind as usize];
+            use StoreOutage::{Refused, ResponsesLost, UploadsDelayed, UploadsRefused};
+            let kind = [Refused, ResponsesLost, UploadsDelayed, UploadsRefused][kind as usize];
             let machine = random.chance(400).then_some(machine);
             Some(Fault::StoreOutage { machine, kind, length: random.millis(500, 8000) })
         }));
