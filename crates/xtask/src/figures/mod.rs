@@ -31,7 +31,6 @@ const BENCHMARKS: &[(&str, &str)] = &[
     ),
     ("space", "quorate-bench space --peer ETCD --pods 30000 --value-bytes 10000 --no-uncompressed"),
     ("control-plane", "quorate-bench nodes QUORATE ETCD --nodes 1000,5000 --no-search --seconds 30"),
-    ("sustained", "quorate-bench nodes QUORATE ETCD --nodes 20000 --seconds 45"),
     ("tls-txn", "quorate-bench --etcd ETCD --scenarios txn,tls --sizes 10000 --seconds 10 --warm-up 0.5"),
     ("large", "quorate-bench --etcd ETCD --scenarios memory,restart,catch-up,restore --sizes 1000000 --settle 6"),
     ("keyspaces", "quorate-bench fleet --seconds 10 idle 100 3"),

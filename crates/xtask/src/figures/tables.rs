@@ -91,7 +91,6 @@ pub const TABLES: &[Table] = &[
             ("5,000 nodes: write, p50", "control-plane", "5000 nodes: write p50"),
             ("5,000 nodes: write, p99", "control-plane", "5000 nodes: write p99"),
             ("Peak memory of a member", "control-plane", "5000 nodes: peak RSS"),
-            ("Most writes a second with a p99 under 100 ms", "sustained", "search: writes sustained"),
         ],
     },
     Table {
