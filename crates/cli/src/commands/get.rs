@@ -17,7 +17,7 @@ use crate::past::{self, BackupArg, Past};
 
 /// Read consistency level.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
-pub(super) enum Consistency {
+pub enum Consistency {
     /// Linearizable: sees every completed write.
     #[default]
     #[value(name = "l")]

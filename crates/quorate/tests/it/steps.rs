@@ -146,6 +146,7 @@ pub const CLUSTER: &[Step] = &[
     step("member list -w table"),
     since_3_6("member list -w json --hex"),
     since_3_6("member list -w fields"),
+    since_3_6("member list --consistency=s"),
     step("member add new"),
     step("member add new http://127.0.0.1:9"),
     unordered("member add new --peer-urls=http://127.0.0.1:9 --learner"),

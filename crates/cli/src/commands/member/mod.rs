@@ -8,6 +8,7 @@ use clap::{Args, Subcommand};
 use quorate_client::{Client, Error};
 use quorate_proto::etcdserverpb::*;
 
+use super::get::Consistency;
 use crate::context::Context;
 use crate::error::{CliError, describe};
 use crate::go_compat::{parse_uint, quote};
@@ -22,7 +23,11 @@ use scale_down::ScaleDownArgs;
 pub enum MemberCommand {
     /// List the members
     #[command(after_help = "Example:\n  quorate member list -w table")]
-    List,
+    List {
+        /// Read consistency: linearizable (l) or serializable (s)
+        #[arg(long, default_value = "l")]
+        consistency: Consistency,
+    },
     /// Add a member and print the settings to start it with
     #[command(after_help = "Example:\n  quorate member add n4 --peer-urls=http://10.0.0.4:2380 --learner")]
     Add(AddArgs),
@@ -162,15 +167,19 @@ impl MemberCommand {
     /// Runs the command.
     pub async fn run(self, context: &Context) -> Result<(), CliError> {
         if let Some(keyspace) = context.named_keyspace()
-            && !matches!(self, MemberCommand::List | MemberCommand::Drain(_))
+            && !matches!(self, MemberCommand::List { .. } | MemberCommand::Drain(_))
         {
             return Err(CliError::usage(format!(
                 "this command changes the whole cluster, but keyspace {keyspace:?} is selected; add --keyspace \"\""
             )));
         }
         match self {
-            MemberCommand::List => {
-                let response = list_members(&context.for_outages().client().await?).await?;
+            MemberCommand::List { consistency } => {
+                let client = context.for_outages().client().await?;
+                let response = match consistency {
+                    Consistency::Linearizable => list_members(&client).await?,
+                    Consistency::Serializable => client.cluster().member_list(MemberListRequest::default()).await?,
+                };
                 context.print(Reply::MemberList(&response))
             }
             MemberCommand::Add(args) => add(args, context).await,
