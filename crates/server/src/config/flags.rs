@@ -284,7 +284,7 @@ pub const FLAGS: &[Flag] = &[
         "http://localhost:2379",
         Urls,
         Clustering,
-        "Client URLs to advertise; required with --listen-client-urls",
+        "Client URLs to advertise; required with --listen-client-urls, unless --join is set",
     ),
     used(
         "initial-advertise-peer-urls",

@@ -52,7 +52,8 @@ async fn authorize(call: &mut Call) -> Result<(), Status> {
     AuditGuard::dismiss(waiting);
     authorized?;
     trust(&ctx.budget, &ctx.payer);
-    ctx.seat.take().map_or(Ok(()), |seat| seat.leave(|| take_call(&ctx.budget, method.class(), Load::Heavy)))
+    let Some(seat) = ctx.seat.take() else { return Ok(()) };
+    seat.leave(|| take_call(&ctx.budget, method.class(), Load::of_connection(ctx.payer.account.as_ref())))
 }
 
 /// Counts and audits a call that failed authorization, and returns the client's error.

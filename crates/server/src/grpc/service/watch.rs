@@ -208,7 +208,7 @@ impl WatchResponses {
         .await?;
         trust(&ctx.budget, &ctx.payer);
         if let Some(seat) = &ctx.seat {
-            seat.leave(|| take_call(&ctx.budget, Class::Watch, Load::Heavy))?;
+            seat.leave(|| take_call(&ctx.budget, Class::Watch, Load::of_connection(ctx.payer.account.as_ref())))?;
         }
         self.session.ctx = ctx;
         Ok(())

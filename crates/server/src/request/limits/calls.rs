@@ -61,10 +61,12 @@ pub enum Load {
 impl Load {
     /// The load behind a request with these extensions.
     pub fn of(extensions: &Extensions) -> Self {
-        if let Some(load) = extensions.get() {
-            return *load;
-        }
-        match extensions.get::<Arc<Account>>() {
+        extensions.get().copied().unwrap_or_else(|| Self::of_connection(extensions.get()))
+    }
+
+    /// The load of the connection with this account.
+    pub fn of_connection(account: Option<&Arc<Account>>) -> Self {
+        match account {
             Some(account) if account.is_heavy() => Self::Heavy,
             Some(account) if account.is_quiet() => Self::Quiet,
             Some(_) | None => Self::Light,
