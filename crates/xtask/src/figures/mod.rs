@@ -24,6 +24,8 @@ const PAGES: [&str; 2] = ["README.md", "docs/concepts/PERFORMANCE.md"];
 const BENCHMARKS: &[(&str, &str)] = &[
     ("puts", "quorate-bench --etcd ETCD --workloads put --clients 1,64 --rounds 3 --seconds 10 --warm-up 0.5"),
     ("gets", "quorate-bench --etcd ETCD --workloads get --clients 64,1000 --rounds 3 --seconds 10 --warm-up 0.5"),
+    // A virtual machine's speed drifts, and readers compare these with the two above.
+    ("tls-txn", "quorate-bench --etcd ETCD --scenarios txn,tls --sizes 10000 --seconds 10 --warm-up 0.5"),
     ("zones", "quorate-bench --etcd ETCD --scenarios wan --no-wan-floor --peer-rtt-ms 40 --sizes 1000 --seconds 10"),
     (
         "apiserver",
@@ -31,7 +33,6 @@ const BENCHMARKS: &[(&str, &str)] = &[
     ),
     ("space", "quorate-bench space --peer ETCD --pods 30000 --value-bytes 10000 --no-uncompressed"),
     ("control-plane", "quorate-bench nodes QUORATE ETCD --nodes 1000,5000 --no-search --seconds 30"),
-    ("tls-txn", "quorate-bench --etcd ETCD --scenarios txn,tls --sizes 10000 --seconds 10 --warm-up 0.5"),
     ("large", "quorate-bench --etcd ETCD --scenarios memory,restart,catch-up,restore --sizes 1000000 --settle 6"),
     ("keyspaces", "quorate-bench fleet --seconds 10 idle 100 3"),
     ("overload", "quorate-bench fleet --seconds 15 spread 100"),

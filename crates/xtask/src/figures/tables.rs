@@ -45,6 +45,7 @@ pub const TABLES: &[Table] = &[
             ("Disk for each byte of pods from kube-apiserver", "apiserver", "pods, Protobuf: with history"),
             ("Bytes written for each of those bytes", "apiserver", "pods, Protobuf: written"),
             ("Disk for each byte of random 10 KB values", "space", "10000 random bytes: with history"),
+            ("Bytes written for each of those bytes", "space", "10000 random bytes: written"),
         ],
     },
     Table {
