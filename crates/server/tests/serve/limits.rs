@@ -14,6 +14,8 @@ use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::limit::Limit;
 use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
 use std::time::Duration;
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -92,7 +94,7 @@ async fn inflight_bytes_proposal_bytes_and_leases_are_limited() {
 
 /// Requests a large response and never reads it. The connection stays open until the result is dropped.
 async fn slow_reader(server: &TestServer) -> (h2::RecvStream, h2::client::SendRequest<bytes::Bytes>) {
-    let stream = tokio::net::TcpStream::connect(&server.address).await.unwrap();
+    let stream = TcpStream::connect(&server.address).await.unwrap();
     let (client, connection) = h2::client::handshake(stream).await.unwrap();
     tokio::spawn(connection);
     let mut client = client.ready().await.unwrap();
@@ -436,7 +438,7 @@ async fn a_connection_over_the_limit_waits() {
 #[tokio::test]
 async fn a_websocket_counts_as_a_connection() {
     let server = start(&["--max-connections=1"]).await;
-    let stream = tokio::net::TcpStream::connect(&server.address).await.unwrap();
+    let stream = TcpStream::connect(&server.address).await.unwrap();
     let request = format!("ws://{}/v3/watch", server.address);
     let (socket, _) = tokio_tungstenite::client_async(request, stream).await.unwrap();
     let address = server.address.clone();
@@ -456,6 +458,32 @@ async fn enable_auth(server: &TestServer) -> AuthClient<Channel> {
     auth.user_grant_role(pb::AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() }).await.unwrap();
     auth.auth_enable(pb::AuthEnableRequest {}).await.unwrap();
     auth
+}
+
+#[tokio::test]
+async fn json_logins_of_clients_that_have_gone_leave_the_queue() {
+    const LOGINS: usize = 400;
+    let server = start(&[]).await;
+    enable_auth(&server).await;
+    let body = r#"{"name":"root","password":"x"}"#;
+    let login =
+        format!("POST /v3/auth/authenticate HTTP/1.1\r\nHost: x\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+    let mut clients = Vec::new();
+    for _ in 0..LOGINS {
+        clients.push(TcpStream::connect(&server.address).await.unwrap());
+    }
+    for client in &mut clients {
+        client.write_all(login.as_bytes()).await.unwrap();
+    }
+    let metric = async |name: &str| -> usize {
+        let metrics = server.http("GET", "/metrics").await;
+        metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')).expect(name).parse().unwrap()
+    };
+    eventually("a backlog", async || metric("quorate_auth_passwords_queued").await > LOGINS / 2).await;
+    drop(clients);
+    server.wait_for_metric("quorate_auth_passwords_queued 0").await;
+    assert!(metric("quorate_auth_logins_total").await < LOGINS * 3 / 4);
+    server.server.shutdown().await;
 }
 
 #[tokio::test]

@@ -57,9 +57,13 @@ pub fn owns(path: &str) -> bool {
     routes::strip_prefix(path).is_some()
 }
 
-/// Whether a request for `path` may run until its client disconnects.
+/// Whether a request for `path` may run until its client disconnects. A login waits for its password check without a
+/// deadline, so those of clients that have given up would keep all later ones waiting.
 pub fn is_long_running(path: &str) -> bool {
-    matches!(routes::strip_prefix(path), Some("/watch" | "/lock/lock" | "/election/campaign" | "/election/observe"))
+    matches!(
+        routes::strip_prefix(path),
+        Some("/watch" | "/lock/lock" | "/election/campaign" | "/election/observe" | "/auth/authenticate")
+    )
 }
 
 /// Serves one request whose path the gateway [owns].
