@@ -98,6 +98,19 @@ async fn leaked_streams() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn forwarded_renewals_have_a_tunnel_of_their_own() {
+    let Some(fleet) = Fleet::start("--max-concurrent-requests=400").await else { return };
+    let options = ConnectOptions::new().timeout(WAIT_TIMEOUT);
+    let client = Client::connect([fleet.address(FORWARDER, "busy")], options).await.unwrap();
+    let lease = client.lease_grant(600).await.unwrap();
+    // The replica's member counts the scrape and each tunnel.
+    let has_tunnels = async |count: usize| fleet.metric(0, "quorate_connections_open").await == 1 + count;
+    eventually("one tunnel", async || has_tunnels(1).await).await;
+    let _alive = client.lease_keep_alive(lease.id).await.unwrap();
+    eventually("two tunnels", async || has_tunnels(2).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stalled_uploads_to_the_json_gateway() {
     let Some(fleet) = Fleet::start("--max-inflight-bytes=1000000").await else { return };
     let head = "POST /v3/kv/put HTTP/1.1\r\nHost: x\r\nQuorate-Keyspace: busy\r\nContent-Length: 900000\r\n\r\n";

@@ -31,7 +31,7 @@ use tokio_util::task::TaskTracker;
 /// The first byte from a TLS client. No HTTP request starts with it.
 const TLS_HANDSHAKE_RECORD: &[u8] = &[0x16];
 
-/// Each member keeps one tunnel open. The rest is for those that are still closing.
+/// Each member keeps up to two tunnels open. The rest is for those that are still closing.
 const TUNNELS_MAX: usize = 256;
 
 /// How long connections wait in the backlog for a member that is not ready. That covers an ordinary restart, even with

@@ -2,6 +2,7 @@
 //! executed, or changes nothing.
 
 use super::origin::{Hop, Origin};
+use super::tunnels::Lane;
 use super::{NOT_SERVED_HEADER, tunnels};
 use crate::grpc::admission::{Admission, class_of, take_slot};
 use crate::grpc::anonymous::{Seat, Standing, trust};
@@ -11,7 +12,7 @@ use crate::grpc::{
     ok_response,
 };
 use crate::request::connection::Remote;
-use crate::request::limits::{Limit, Payer, take_login};
+use crate::request::limits::{Limit, Load, Payer, take_login};
 use crate::request::method::{Kind, Method};
 use crate::request::status::{response_dropped, status};
 use crate::request::tracked;
@@ -36,11 +37,15 @@ use tonic::Status;
 
 type Messages = BoxStream<'static, Result<Bytes, Status>>;
 
+/// A frame takes no further message of a stream once it has this size.
+const BATCH_BYTES: usize = 2 << 10;
+
 pub(super) struct Forward {
     shared: Arc<SharedState>,
     budget: Arc<KeyspaceBudget>,
     payer: Payer,
     method: Method,
+    lane: Lane,
     head: request::Parts,
     /// The only message, with its prefix. `None` if the client sends a stream.
     message: Option<Bytes>,
@@ -67,9 +72,9 @@ fn lost(_cause: &str) -> Status {
 
 /// Resolves when a call should stop waiting for `member`. Only renewals do so before the tunnel closes: they are safe to
 /// repeat, and a short lease would expire first.
-async fn give_up(shared: &SharedState, method: Method, member: MemberId) {
+async fn give_up(shared: &SharedState, method: Method, member: MemberId, lane: Lane) {
     if method == Method::LeaseKeepAlive {
-        tunnels::wait_until_unresponsive(shared, member).await;
+        tunnels::wait_until_unresponsive(shared, member, lane).await;
     } else {
         std::future::pending().await
     }
@@ -78,6 +83,22 @@ async fn give_up(shared: &SharedState, method: Method, member: MemberId) {
 /// Yields whole messages, each with its prefix.
 fn messages(reader: MessageReader) -> Messages {
     let next = async |mut reader: MessageReader| reader.next().await?.map(|it| Ok((framed(&it)?, reader))).transpose();
+    stream::try_unfold(reader, next).boxed()
+}
+
+/// As [`messages`], but joins small ones that have arrived together. Both members spend more on a frame than on such a
+/// message, in the one task that serves all calls of the tunnel.
+fn batches(reader: MessageReader) -> Messages {
+    let next = async |mut reader: MessageReader| {
+        let Some(first) = reader.next().await? else { return Ok(None) };
+        let mut batch = Vec::from(framed(&first)?);
+        while batch.len() < BATCH_BYTES
+            && let Some(message) = reader.take_message()?
+        {
+            batch.extend_from_slice(&framed(&message)?);
+        }
+        Ok(Some((batch.into(), reader)))
+    };
     stream::try_unfold(reader, next).boxed()
 }
 
@@ -155,7 +176,9 @@ impl Forward {
             }
         }
         let upload_time = began.elapsed();
-        let call = Self { shared: Arc::clone(shared), budget, payer, method, head, message, requests, upload_time };
+        let lane = Lane::of(method, Load::of(&head.extensions));
+        let call =
+            Self { shared: Arc::clone(shared), budget, payer, method, lane, head, message, requests, upload_time };
         if method.class().policy().may_return_much {
             call.admission().wait_for_response_room().await?;
         }
@@ -182,7 +205,7 @@ impl Forward {
     }
 
     async fn send_with(&mut self, member: MemberId, headers: HeaderMap) -> Result<Option<Accepted>, Status> {
-        let Some(mut sender) = tunnels::sender(&self.shared, member).await else { return Ok(None) };
+        let Some(mut sender) = tunnels::sender(&self.shared, member, self.lane).await else { return Ok(None) };
         // A stream can be read only once, so it is held back until the member has responded.
         let (connect, connected) = oneshot::channel::<Messages>();
         let body = match &self.message {
@@ -198,7 +221,7 @@ impl Forward {
         let response = tokio::select! {
             biased;
             response = sender.try_send_request(request) => response,
-            () = give_up(&self.shared, self.method, member) => return Ok(None),
+            () = give_up(&self.shared, self.method, member, self.lane) => return Ok(None),
         };
         match response {
             Ok(response) if response.headers().contains_key(NOT_SERVED_HEADER) => Ok(None),
@@ -254,12 +277,12 @@ impl Forward {
             };
         }
         let Accepted { member, response, connect, .. } = accepted;
-        let Self { shared, budget, payer, method, message, requests, .. } = self;
+        let Self { shared, budget, payer, method, lane, message, requests, .. } = self;
         // An invalid request resets the stream. The client gets the cause instead of the reset.
         let invalid = Arc::new(OnceLock::new());
         if message.is_none() {
             let invalid = Arc::clone(&invalid);
-            let requests = messages(requests).map_err(move |failure| invalid.get_or_init(|| failure).clone());
+            let requests = batches(requests).map_err(move |failure| invalid.get_or_init(|| failure).clone());
             // If the member is gone, the response fails.
             let _ = connect.send(requests.boxed());
         }
@@ -280,7 +303,7 @@ impl Forward {
                 let mut responses = open?;
                 let next = tokio::select! {
                     next = responses.next() => next,
-                    () = give_up(&shared, method, member) => Some(Err(status(Error::TimeoutConnectionLost))),
+                    () = give_up(&shared, method, member, lane) => Some(Err(status(Error::TimeoutConnectionLost))),
                     () = shared.stopping.cancelled() => Some(Err(status(Error::Stopped))),
                 };
                 let item = match next {
@@ -300,5 +323,23 @@ impl Forward {
         let mut response = ok_response(Body::Stream(Box::pin(items)));
         response.extensions_mut().insert(ReadAhead(tunnels::STREAM_WINDOW_BYTES as usize));
         response
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_node::budget::Budget;
+
+    #[tokio::test]
+    async fn small_messages_share_a_frame_and_none_waits_for_the_next() {
+        let messages = framed(&[7; 11]).unwrap().repeat(200);
+        let unfinished = &messages[..3];
+        let arrived = stream::iter([Ok([&messages, unfinished].concat().into())]).chain(stream::pending());
+        let received = Payer::internal(&Budget::new(None)).received(Use::Requests);
+        let reader = MessageReader::new(Source::local(arrived), Encoding::Gzip, received, usize::MAX);
+        let frames: Vec<Bytes> = batches(reader).take(2).try_collect().await.unwrap();
+        assert_eq!(frames[0].len(), BATCH_BYTES);
+        assert_eq!(frames.concat(), messages);
     }
 }

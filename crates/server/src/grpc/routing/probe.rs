@@ -1,6 +1,7 @@
 //! Asks the replica that would execute a keyspace's calls: for an HTTP health probe, or before a handshake.
 
 use super::origin::Origin;
+use super::tunnels::Lane;
 use super::{KEYSPACE_HEADER, Location, Plan, Routed, locate, route, tunnels, unavailable};
 use crate::grpc::{SharedState, Source, prefix};
 use crate::request::method::Method;
@@ -66,7 +67,7 @@ pub async fn probe(shared: &Arc<SharedState>, keyspace: &str, uri: &Uri, is_forw
 
 /// `None` if the member does not respond.
 async fn send(shared: &SharedState, member: MemberId, keyspace: &str, uri: &Uri) -> Option<Response<Bytes>> {
-    let mut sender = tunnels::sender(shared, member).await?;
+    let mut sender = tunnels::sender(shared, member, Lane::Common).await?;
     let request = Request::get(format!("http://member{}", uri.path_and_query()?)).header(KEYSPACE_HEADER, keyspace);
     let (head, body) = sender.send_request(request.body(UnsyncBoxBody::default()).ok()?).await.ok()?.into_parts();
     let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await.ok()?;

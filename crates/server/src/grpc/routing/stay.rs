@@ -78,8 +78,8 @@ async fn reconsider(shared: &SharedState, replica: &LocalKeyspace, demand: Deman
     if route != Route::Elsewhere {
         return route;
     }
-    let tunnels =
-        join_all(replica.reachable_replicas().into_iter().map(|member| tunnels::sender(shared, member))).await;
+    let tunnel_to = |member| tunnels::sender(shared, member, tunnels::Lane::Common);
+    let tunnels = join_all(replica.reachable_replicas().into_iter().map(tunnel_to)).await;
     if tunnels.iter().any(Option::is_some) { route } else { replica.route(demand, Others::Declined) }
 }
 

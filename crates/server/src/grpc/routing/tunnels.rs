@@ -6,6 +6,8 @@
 //! and does the dialing, so no call is spent on finding out whether a member is back.
 
 use crate::grpc::SharedState;
+use crate::request::limits::Load;
+use crate::request::method::Method;
 use bytes::Bytes;
 use http::{Request, Uri};
 use http_body_util::BodyExt;
@@ -55,9 +57,25 @@ fn connection_window_bytes(node: &Node) -> u32 {
 
 pub(super) type Sender = SendRequest<UnsyncBoxBody<Bytes, Status>>;
 
-/// At most one connection to each member.
+/// Which of a member's tunnels a call takes. A call waits behind all that is queued in its tunnel.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Lane {
+    Common,
+    /// Keeps another client's flood from delaying a renewal until its lease has expired.
+    Renewals,
+}
+
+impl Lane {
+    /// A heavy connection may itself be flooding with renewals.
+    pub fn of(method: Method, load: Load) -> Self {
+        let is_light = matches!(load, Load::Quiet | Load::Light);
+        if method == Method::LeaseKeepAlive && is_light { Self::Renewals } else { Self::Common }
+    }
+}
+
+/// At most one connection for each member and lane.
 #[derive(Default)]
-pub struct Tunnels(parking_lot::Mutex<BTreeMap<MemberId, watch::Sender<Tunnel>>>);
+pub struct Tunnels(parking_lot::Mutex<BTreeMap<(MemberId, Lane), watch::Sender<Tunnel>>>);
 
 struct Tunnel {
     sender: Option<Sender>,
@@ -78,10 +96,10 @@ enum Liveness {
 }
 
 /// The tunnel to `member`, or `None` unless that member is responding.
-pub(super) async fn sender(shared: &SharedState, member: MemberId) -> Option<Sender> {
+pub(super) async fn sender(shared: &SharedState, member: MemberId, lane: Lane) -> Option<Sender> {
     let now = Instant::now();
     let new = || watch::Sender::new(Tunnel { sender: None, liveness: Liveness::Unmonitored, last_use: now });
-    let tunnel = shared.tunnels.0.lock().entry(member).or_insert_with(new).clone();
+    let tunnel = shared.tunnels.0.lock().entry((member, lane)).or_insert_with(new).clone();
     let needs_monitor = tunnel.send_if_modified(|tunnel| {
         tunnel.last_use = now;
         let is_unmonitored = tunnel.liveness == Liveness::Unmonitored;
@@ -100,10 +118,12 @@ pub(super) async fn sender(shared: &SharedState, member: MemberId) -> Option<Sen
 }
 
 /// Resolves once a heartbeat to `member` is late or has failed. That is several seconds before its tunnel closes.
-pub(super) async fn wait_until_unresponsive(shared: &SharedState, member: MemberId) {
+pub(super) async fn wait_until_unresponsive(shared: &SharedState, member: MemberId, lane: Lane) {
     // Asking for the tunnel keeps its heartbeats going.
-    while sender(shared, member).await.is_some() {
-        let Some(mut changes) = shared.tunnels.0.lock().get(&member).map(watch::Sender::subscribe) else { return };
+    while sender(shared, member, lane).await.is_some() {
+        let Some(mut changes) = shared.tunnels.0.lock().get(&(member, lane)).map(watch::Sender::subscribe) else {
+            return;
+        };
         let _ = timeout(IDLE_TIMEOUT / 2, changes.wait_for(|tunnel| tunnel.liveness != Liveness::Responsive)).await;
     }
 }
