@@ -4,7 +4,9 @@ use super::history_scheduler::Ticket;
 use super::hub::{HubFull, Shared, Token, WATCHERS_PER_LOCK, wants};
 use super::inbox::{Delivery, Inbox, Request};
 use super::index::Index;
-use super::memory::{FEW_WATCHERS, MemoryWait, Records, Shortage, UNCHARGED_BYTES, watcher_bytes};
+use super::memory::{
+    FEW_WATCHERS, MemoryWait, Records, SMALL_REVISION_BYTES, Shortage, UNCHARGED_BYTES, watcher_bytes,
+};
 use super::metrics::Counted;
 use super::queue::{MessageSize, event_bytes};
 use super::{MessageDetails, WatchCreate, WatchEvent, WatchMessage};
@@ -47,6 +49,8 @@ pub struct WatchStream {
     ticket: Ticket,
     /// The chunk of history in `outbox`, apart from its large revisions.
     backlog: Charge,
+    /// The next revision is not small, so there is no point in reading it while the backlogs are full.
+    needs_backlog: bool,
     /// The waits for memory to read history, and to build a message. They have separate caps, so that a stream never
     /// waits for memory that it holds itself.
     history_wait: MemoryWait,
@@ -144,6 +148,7 @@ impl WatchStream {
             history_is_next: false,
             ticket: Ticket::default(),
             backlog,
+            needs_backlog: false,
             history_wait: MemoryWait::default(),
             message_wait: MemoryWait::default(),
             details: MessageDetails::default(),
@@ -428,15 +433,20 @@ impl WatchStream {
         self.cancel_compacted();
         self.cancel_skipped();
         let Some((from, _)) = self.behind.first().copied() else { return Ok(()) };
-        if self.hub.options.budget.is_full(Use::WatchBacklog) {
+        let is_full = self.hub.options.budget.is_full(Use::WatchBacklog);
+        if is_full && self.needs_backlog {
             self.history_wait.back_off();
             return Ok(());
         }
-        let chunk = match self.read_chunk(from, self.hub.published()) {
+        let chunk = match self.read_chunk(from, self.hub.published(), is_full) {
             // A compaction raced with the read. The next step cancels the watchers that it overtook.
             Err(Error::Rejected(Rejection::Compacted)) if self.hub.history.compacted() > from => return Ok(()),
             chunk => chunk?,
         };
+        self.needs_backlog = is_full && chunk.kept_bytes > SMALL_REVISION_BYTES;
+        if self.needs_backlog {
+            return Ok(());
+        }
         // A compaction may have deleted part of the chunk during the read. It advances the compacted revision before
         // deleting, so watchers that survive this check have missed nothing.
         self.cancel_compacted();
@@ -514,14 +524,18 @@ impl WatchStream {
     }
 
     /// Reads one chunk of history, starting at `from` and ending no later than `to`.
-    fn read_chunk(&self, from: Revision, to: Revision) -> Result<Chunk, Error> {
+    ///
+    /// One that `must_be_small` ends after the first revision that a watcher wants. If it exceeds
+    /// [`SMALL_REVISION_BYTES`], it may lack part of that revision, and must be dropped.
+    fn read_chunk(&self, from: Revision, to: Revision, must_be_small: bool) -> Result<Chunk, Error> {
         // A lagging watcher always needs a published revision. Otherwise it would already have gone live.
         debug_assert!(from <= to, "{from} is not published");
         let mut size = MessageSize::new(&self.hub.options);
         let mut chunk = Chunk { end: to, found: BTreeMap::new(), kept_bytes: 0, shortages: BTreeMap::new() };
         let mut wanted_by = Vec::new();
         let end = self.scan_history(from, to, &mut |record| {
-            if !size.add(&record) {
+            let has_revision = chunk.kept_bytes > 0 && record.rev.main != size.revision();
+            if must_be_small && (has_revision || chunk.kept_bytes > SMALL_REVISION_BYTES) || !size.add(&record) {
                 chunk.end = size.revision();
                 return ControlFlow::Break(());
             }

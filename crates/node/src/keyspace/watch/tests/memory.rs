@@ -155,3 +155,18 @@ async fn events_that_do_not_fit_wait_in_history_until_there_is_memory() {
     assert_matches!(fixture.stream.next().await, Some(WatchMessage::Events { events, .. }) if events.len() == 1);
     assert_eq!((budget.used(Use::WatchEvents), budget.used(Use::WatchBacklog)), (0, 0));
 }
+
+#[tokio::test(start_paused = true)]
+async fn small_revisions_arrive_while_others_hold_all_memory_and_a_large_one_stays_whole() {
+    let budget = Budget::new(Some(64 << 20));
+    let mut fixture = setup(WatchOptions { budget: budget.clone(), ..WatchOptions::default() });
+    let job = budget.charge(Use::Jobs, budget.job_bytes_max());
+    fixture.txn("k1=1 k2=2");
+    fixture.txn("a=3");
+    fixture.txn("k3=4");
+    fixture.txn(&puts(2));
+    watch(&mut fixture, create("k..", 2)).await;
+    assert_eq!(summary(&mut fixture.stream).await, ["0: 2 events, 0 previous", "0: 1 events, 0 previous"]);
+    drop(job);
+    assert_matches!(fixture.stream.next().await, Some(WatchMessage::Events { events, .. }) if events.len() == 2);
+}
