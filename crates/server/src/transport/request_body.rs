@@ -12,13 +12,11 @@ use h2::{FlowControl, Reason, RecvStream};
 use http_body::{Body, Frame, SizeHint};
 use hyper::body::Incoming;
 use parking_lot::Mutex;
+use quorate_node::budget::COVERED_BYTES_MAX;
 use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-
-/// The charge for a call covers this much of its unread request.
-const COVERED_BYTES_MAX: usize = 2 << 10;
 
 /// The error of a body that was discarded for lack of memory.
 const DISCARDED: Reason = Reason::ENHANCE_YOUR_CALM;

@@ -11,7 +11,7 @@ mod tests;
 mod uses;
 
 pub(crate) use state::StateShare;
-pub use uses::{CALL_BYTES, Use};
+pub use uses::{CALL_BYTES, COVERED_BYTES_MAX, Use};
 
 use crate::common::error::Error;
 use ledger::{Claim, Held, Ledger};

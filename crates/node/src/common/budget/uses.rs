@@ -4,6 +4,9 @@
 /// The memory of an open call, with a small request and a small response.
 pub const CALL_BYTES: usize = 10 << 10;
 
+/// The largest request or response that [`CALL_BYTES`] covers.
+pub const COVERED_BYTES_MAX: usize = 2 << 10;
+
 /// What a charge is for. The first group is counted in items, and the second in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Use {

@@ -14,10 +14,6 @@ use tokio::time::Instant;
 /// them at this size.
 pub(super) const UNCHARGED_BYTES: usize = 4 << 20;
 
-/// A revision of up to this size is read from history even while other streams hold all the memory for that. Otherwise,
-/// thousands of stalled streams would keep a lock's waiter from its one event for minutes.
-pub(super) const SMALL_REVISION_BYTES: usize = 2 << 10;
-
 /// The memory of a watcher, apart from its keys.
 const WATCHER_BYTES: usize = 768;
 

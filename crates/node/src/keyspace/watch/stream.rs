@@ -4,13 +4,11 @@ use super::history_scheduler::Ticket;
 use super::hub::{HubFull, Shared, Token, WATCHERS_PER_LOCK, wants};
 use super::inbox::{Delivery, Inbox, Request};
 use super::index::Index;
-use super::memory::{
-    FEW_WATCHERS, MemoryWait, Records, SMALL_REVISION_BYTES, Shortage, UNCHARGED_BYTES, watcher_bytes,
-};
+use super::memory::{FEW_WATCHERS, MemoryWait, Records, Shortage, UNCHARGED_BYTES, watcher_bytes};
 use super::metrics::Counted;
 use super::queue::{MessageSize, event_bytes};
 use super::{MessageDetails, WatchCreate, WatchEvent, WatchMessage};
-use crate::common::budget::{CALL_BYTES, Charge, Use};
+use crate::common::budget::{CALL_BYTES, COVERED_BYTES_MAX, Charge, Use};
 use crate::common::error::Error;
 use crate::env::disk_reads;
 use quorate_core::{KeyValue, Record, Rejection, Revision};
@@ -433,6 +431,8 @@ impl WatchStream {
         self.cancel_compacted();
         self.cancel_skipped();
         let Some((from, _)) = self.behind.first().copied() else { return Ok(()) };
+        // A revision that the charge for the call covers is read anyway. Otherwise, thousands of stalled streams would
+        // keep a lock's waiter from its one event for minutes.
         let is_full = self.hub.options.budget.is_full(Use::WatchBacklog);
         if is_full && self.needs_backlog {
             self.history_wait.back_off();
@@ -443,7 +443,7 @@ impl WatchStream {
             Err(Error::Rejected(Rejection::Compacted)) if self.hub.history.compacted() > from => return Ok(()),
             chunk => chunk?,
         };
-        self.needs_backlog = is_full && chunk.kept_bytes > SMALL_REVISION_BYTES;
+        self.needs_backlog = is_full && chunk.kept_bytes > COVERED_BYTES_MAX;
         if self.needs_backlog {
             return Ok(());
         }
@@ -526,7 +526,7 @@ impl WatchStream {
     /// Reads one chunk of history, starting at `from` and ending no later than `to`.
     ///
     /// One that `must_be_small` ends after the first revision that a watcher wants. If it exceeds
-    /// [`SMALL_REVISION_BYTES`], it may lack part of that revision, and must be dropped.
+    /// [`COVERED_BYTES_MAX`], it may lack part of that revision, and must be dropped.
     fn read_chunk(&self, from: Revision, to: Revision, must_be_small: bool) -> Result<Chunk, Error> {
         // A lagging watcher always needs a published revision. Otherwise it would already have gone live.
         debug_assert!(from <= to, "{from} is not published");
@@ -535,7 +535,7 @@ impl WatchStream {
         let mut wanted_by = Vec::new();
         let end = self.scan_history(from, to, &mut |record| {
             let has_revision = chunk.kept_bytes > 0 && record.rev.main != size.revision();
-            if must_be_small && (has_revision || chunk.kept_bytes > SMALL_REVISION_BYTES) || !size.add(&record) {
+            if must_be_small && (has_revision || chunk.kept_bytes > COVERED_BYTES_MAX) || !size.add(&record) {
                 chunk.end = size.revision();
                 return ControlFlow::Break(());
             }

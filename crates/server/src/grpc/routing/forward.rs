@@ -28,7 +28,7 @@ use hyper::body::Incoming;
 use prost::Message;
 use quorate_core::MemberId;
 use quorate_node::Error;
-use quorate_node::budget::{Charge, Use};
+use quorate_node::budget::{COVERED_BYTES_MAX, Charge, Use};
 use quorate_proto::etcdserverpb::WatchResponse;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -36,9 +36,6 @@ use tokio::time::Instant;
 use tonic::Status;
 
 type Messages = BoxStream<'static, Result<Bytes, Status>>;
-
-/// A frame takes no further message of a stream once it has this size.
-const BATCH_BYTES: usize = 2 << 10;
 
 pub(super) struct Forward {
     shared: Arc<SharedState>,
@@ -80,19 +77,13 @@ async fn give_up(shared: &SharedState, method: Method, member: MemberId, lane: L
     }
 }
 
-/// Yields whole messages, each with its prefix.
-fn messages(reader: MessageReader) -> Messages {
-    let next = async |mut reader: MessageReader| reader.next().await?.map(|it| Ok((framed(&it)?, reader))).transpose();
-    stream::try_unfold(reader, next).boxed()
-}
-
-/// As [`messages`], but joins small ones that have arrived together. Both members spend more on a frame than on such a
-/// message, in the one task that serves all calls of the tunnel.
-fn batches(reader: MessageReader) -> Messages {
-    let next = async |mut reader: MessageReader| {
+/// Yields whole messages, each with its prefix. Those that have arrived together are joined, until they reach
+/// `batch_bytes`.
+fn messages(reader: MessageReader, batch_bytes: usize) -> Messages {
+    let next = move |mut reader: MessageReader| async move {
         let Some(first) = reader.next().await? else { return Ok(None) };
         let mut batch = Vec::from(framed(&first)?);
-        while batch.len() < BATCH_BYTES
+        while batch.len() < batch_bytes
             && let Some(message) = reader.take_message()?
         {
             batch.extend_from_slice(&framed(&message)?);
@@ -282,13 +273,15 @@ impl Forward {
         let invalid = Arc::new(OnceLock::new());
         if message.is_none() {
             let invalid = Arc::clone(&invalid);
-            let requests = batches(requests).map_err(move |failure| invalid.get_or_init(|| failure).clone());
+            // Both members spend more on a frame than on a small message, in the one task that serves the whole tunnel.
+            let requests =
+                messages(requests, COVERED_BYTES_MAX).map_err(move |failure| invalid.get_or_init(|| failure).clone());
             // If the member is gone, the response fails.
             let _ = connect.send(requests.boxed());
         }
         let received = Payer::internal(&payer.budget).received(Use::Requests);
         let responses =
-            messages(MessageReader::new(Source::local(data(response)), Encoding::Gzip, received, usize::MAX));
+            messages(MessageReader::new(Source::local(data(response)), Encoding::Gzip, received, usize::MAX), 0);
         let mut newcomer = (method == Method::Watch).then(|| payer.clone());
         let responses = responses.inspect_ok(move |message| {
             if let Some(payer) = newcomer.take_if(|_| confirms_watcher(message)) {
@@ -333,13 +326,13 @@ mod tests {
 
     #[tokio::test]
     async fn small_messages_share_a_frame_and_none_waits_for_the_next() {
-        let messages = framed(&[7; 11]).unwrap().repeat(200);
-        let unfinished = &messages[..3];
-        let arrived = stream::iter([Ok([&messages, unfinished].concat().into())]).chain(stream::pending());
+        let sent = framed(&[7; 11]).unwrap().repeat(200);
+        let unfinished = &sent[..3];
+        let arrived = stream::iter([Ok([&sent, unfinished].concat().into())]).chain(stream::pending());
         let received = Payer::internal(&Budget::new(None)).received(Use::Requests);
         let reader = MessageReader::new(Source::local(arrived), Encoding::Gzip, received, usize::MAX);
-        let frames: Vec<Bytes> = batches(reader).take(2).try_collect().await.unwrap();
-        assert_eq!(frames[0].len(), BATCH_BYTES);
-        assert_eq!(frames.concat(), messages);
+        let frames: Vec<Bytes> = messages(reader, 2048).take(2).try_collect().await.unwrap();
+        assert_eq!(frames[0].len(), 2048);
+        assert_eq!(frames.concat(), sent);
     }
 }

@@ -4,12 +4,9 @@ use super::account::{Account, Direction, Hold};
 use super::{Limit, OrMemory as _};
 use bytes::Bytes;
 use http::Extensions;
-use quorate_node::budget::{Budget, Charge, Use};
+use quorate_node::budget::{Budget, COVERED_BYTES_MAX, Charge, Use};
 use std::sync::Arc;
 use tonic::Status;
-
-/// A message of up to this size is covered by the charge for its call.
-const COVERED_BYTES_MAX: usize = 2 << 10;
 
 /// Messages of up to these sizes are never refused to a connection that holds little else.
 const SMALL_REQUEST_BYTES_MAX: usize = 16 << 10;
