@@ -89,12 +89,16 @@ fn get(key: &Bytes) -> pb::RangeRequest {
     pb::RangeRequest { key: key.clone(), ..Default::default() }
 }
 
-/// The first key-value pair of a range response within a transaction.
-fn first_kv(response: Option<pb::ResponseOp>) -> Option<KeyValue> {
+/// A range response within a transaction.
+fn range_in(response: Option<pb::ResponseOp>) -> Option<pb::RangeResponse> {
     match response?.response? {
-        Response::ResponseRange(range) => range.kvs.into_iter().next(),
+        Response::ResponseRange(range) => Some(range),
         Response::ResponsePut(_) | Response::ResponseDeleteRange(_) | Response::ResponseTxn(_) => None,
     }
+}
+
+fn first_kv(response: Option<pb::ResponseOp>) -> Option<KeyValue> {
+    range_in(response)?.kvs.into_iter().next()
 }
 
 /// Overwrites a key if it was created at `revision`, and returns `None` otherwise.
@@ -149,7 +153,8 @@ pub struct Waiter {
     /// The header of the response that wrote the key.
     pub header: pb::ResponseHeader,
     name: Bytes,
-    is_owner: bool,
+    /// Whether the queue had no other entry when this one joined.
+    is_alone: bool,
     cleanup: CleanupGuard,
 }
 
@@ -181,10 +186,13 @@ impl Waiter {
         cleanup: CleanupGuard,
     ) -> Result<Option<Self>, Status> {
         let put = pb::PutRequest { key: key.clone(), value: value.clone(), lease: session.lease, ..Default::default() };
+        // Finding the owner would take a scan of the whole queue, on every replica and ahead of all later writes.
+        let (start, range_end) = range_of(name);
+        let count = op(Request::RequestRange(pb::RangeRequest { range_end, count_only: true, ..get(&start) }));
         let request = pb::TxnRequest {
             compare: vec![created_at(key, 0)],
-            success: vec![op(Request::RequestPut(put)), op(Request::RequestRange(oldest(name)))],
-            failure: vec![op(Request::RequestRange(get(key))), op(Request::RequestRange(oldest(name)))],
+            success: vec![op(Request::RequestPut(put)), count.clone()],
+            failure: vec![op(Request::RequestRange(get(key))), count],
         };
         // Runs detached so that it survives cancellation: the key can be cleaned up only if the put's outcome is known.
         let put =
@@ -193,7 +201,7 @@ impl Waiter {
         let mut header = response.header.unwrap_or_default();
         let mut responses = response.responses.into_iter();
         let mine = first_kv(responses.next());
-        let owner = first_kv(responses.next());
+        let is_alone = range_in(responses.next()).is_some_and(|queue| queue.count == 1);
         let revision = match mine {
             None => header.revision,
             Some(kv) => {
@@ -205,11 +213,10 @@ impl Waiter {
                 kv.create_revision
             }
         };
-        let is_owner = owner.is_none_or(|owner| owner.create_revision == revision);
         let name = name.clone();
         let key = key.clone();
         let lease = session.lease;
-        Ok(Some(Self { key, revision, lease, header, name, is_owner, cleanup }))
+        Ok(Some(Self { key, revision, lease, header, name, is_alone, cleanup }))
     }
 
     /// Waits until all older keys are deleted. Returns the header of the response that confirmed this key still exists,
@@ -218,7 +225,7 @@ impl Waiter {
     /// # Errors
     /// Fails if the caller loses its rights, or the server shuts down or can no longer serve the request.
     pub async fn wait(&self, ctx: &RequestContext) -> Result<Option<pb::ResponseHeader>, Status> {
-        if self.is_owner {
+        if self.is_alone {
             return Ok(Some(self.header));
         }
         let ctx = &ctx.outliving_token();
