@@ -246,7 +246,7 @@ impl WatchStream {
         if self.message_wait.is_backing_off() {
             return Step::Wait;
         }
-        let may_read_history = !self.history_wait.is_backing_off();
+        let is_backing_off = self.history_wait.is_backing_off();
         if let Some(outgoing) = self.outbox.pop_front() {
             let step = self.finish(outgoing).unwrap_or_else(|error| self.fail(&error));
             if self.outbox.is_empty() {
@@ -270,8 +270,13 @@ impl WatchStream {
             // Progress requests get no response while any watcher is unsynced.
             self.progress_due.clear();
             let prefer_history = self.history_is_next || !self.inbox.has_delivery();
-            if !may_read_history {
+            if is_backing_off {
                 self.ticket.leave(&self.hub.scheduler);
+            } else if self.needs_backlog && self.hub.options.budget.is_full(Use::WatchBacklog) {
+                // It waits outside the scheduler. There, thousands of such streams would keep taking their turns ahead
+                // of a later one that could proceed.
+                self.ticket.leave(&self.hub.scheduler);
+                self.history_wait.back_off();
             } else if prefer_history && self.ticket.may_read(&self.hub.scheduler, &self.inbox) {
                 self.history_is_next = false;
                 let outcome = self.catch_up();
@@ -434,10 +439,6 @@ impl WatchStream {
         // A revision that the charge for the call covers is read anyway. Otherwise, thousands of stalled streams would
         // keep a lock's waiter from its one event for minutes.
         let is_full = self.hub.options.budget.is_full(Use::WatchBacklog);
-        if is_full && self.needs_backlog {
-            self.history_wait.back_off();
-            return Ok(());
-        }
         let chunk = match self.read_chunk(from, self.hub.published(), is_full) {
             // A compaction raced with the read. The next step cancels the watchers that it overtook.
             Err(Error::Rejected(Rejection::Compacted)) if self.hub.history.compacted() > from => return Ok(()),

@@ -1,7 +1,9 @@
 //! Revisions that do not fit in the memory for watch streams.
 
+use super::super::history_scheduler::READERS;
 use super::*;
 use crate::common::budget::{Budget, Use};
+use futures::FutureExt;
 use std::assert_matches;
 
 const MIB: usize = 1 << 20;
@@ -169,4 +171,26 @@ async fn small_revisions_arrive_while_others_hold_all_memory_and_a_large_one_sta
     assert_eq!(summary(&mut fixture.stream).await, ["0: 2 events, 0 previous", "0: 1 events, 0 previous"]);
     drop(job);
     assert_matches!(fixture.stream.next().await, Some(WatchMessage::Events { events, .. }) if events.len() == 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn streams_that_wait_for_memory_do_not_keep_another_from_the_history() {
+    let budget = Budget::new(Some(64 << 20));
+    let mut fixture = setup(WatchOptions { budget: budget.clone(), ..WatchOptions::default() });
+    let _job = budget.charge(Use::Jobs, budget.job_bytes_max());
+    fixture.txn(&puts(1));
+    fixture.txn("a=1");
+    let mut waiting: Vec<_> = (0..READERS).map(|_| fixture.hub.stream()).collect();
+    for (control, stream) in &mut waiting {
+        control.create(create("k..", 2));
+        assert_matches!(try_next(stream).await, Some(WatchMessage::Created { .. }));
+        assert_matches!(try_next(stream).await, None);
+    }
+    // Each looks for memory again, and then gets no further CPU time.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let mut polled: Vec<_> = waiting.iter_mut().map(|(_, stream)| Box::pin(stream.next())).collect();
+    assert!(polled.iter_mut().all(|next| next.now_or_never().is_none()));
+
+    watch(&mut fixture, create("a", 2)).await;
+    assert_eq!(summary(&mut fixture.stream).await, ["0: 1 events, 0 previous"]);
 }
