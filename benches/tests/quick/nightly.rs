@@ -74,7 +74,8 @@ fn scenarios(servers: &[PathBuf; 2], args: &str) -> Vec<Value> {
 /// Checks what holds at any speed. A short window may complete no call and see no CPU tick, so those figures may be 0.
 fn assert_sane(figure: &Value) {
     let name = figure["name"].as_str().expect("a name");
-    let windowed = ["clients", "connection", "CPU", "throughput", "is level"].iter().any(|part| name.contains(part));
+    let of_window = ["clients", "connection", "300/s", "CPU", "throughput", "is level"];
+    let windowed = of_window.iter().any(|part| name.contains(part));
     for size in figure["sizes"].as_array().expect("sizes") {
         let values: Vec<f64> = serde_json::from_value(size["values"].clone()).expect("a value for each system");
         if name.ends_with("errors") || name == "timeouts" {
@@ -118,6 +119,13 @@ fn every_scenario_reports_its_figures_for_both_systems() {
         figures.iter().find(|figure| figure["scenario"] == scenario && figure["name"] == name).expect(name)
     };
     for system in 0..2 {
+        // A steady load has latencies exactly if a call completed in its window.
+        for name in figures.iter().filter_map(|figure| figure["name"].as_str()?.strip_suffix("300/s: throughput")) {
+            let is_positive = |part: &str| {
+                find("wan", &format!("{name}300/s: {part}"))["sizes"][0]["values"][system].as_f64() > Some(0.0)
+            };
+            assert_eq!(["p50", "p99"].map(is_positive), [is_positive("throughput"); 2], "{name}");
+        }
         // A put cannot be faster than the relay, unless the members bypass it. It adds 8 ms even if its timer is exact.
         for name in ["peer round trip", "lone put at the leader: p50"] {
             let figure = find("wan", name);
