@@ -72,16 +72,27 @@ fn scenarios(servers: &[PathBuf; 2], args: &str) -> Vec<Value> {
 }
 
 /// Checks what holds at any speed. A short window may complete no call and see no CPU tick, so those figures may be 0.
-fn assert_sane(figure: &Value) {
+fn assert_sane(figure: &Value, all: &[Value]) {
     let name = figure["name"].as_str().expect("a name");
-    let of_window = ["clients", "connection", "300/s", "CPU", "throughput", "is level"];
-    let windowed = of_window.iter().any(|part| name.contains(part));
-    for size in figure["sizes"].as_array().expect("sizes") {
-        let values: Vec<f64> = serde_json::from_value(size["values"].clone()).expect("a value for each system");
+    let load = name.strip_suffix("p50").or(name.strip_suffix("p99"));
+    let throughput = load.and_then(|load| {
+        all.iter().find(|other| other["scenario"] == figure["scenario"] && other["name"] == format!("{load}throughput"))
+    });
+    let may_be_zero = ["CPU", "throughput", " load", "is level"].iter().any(|part| name.contains(part));
+    let values_of =
+        |size: &Value| -> [f64; 2] { serde_json::from_value(size["values"].clone()).expect("a value for each system") };
+    for (index, size) in figure["sizes"].as_array().expect("sizes").iter().enumerate() {
+        let values = values_of(size);
+        let positive = values.map(|value| value > 0.0);
         if name.ends_with("errors") || name == "timeouts" {
             assert_eq!(values, [0.0, 0.0], "{figure}");
-        } else if !windowed {
-            assert!(values.iter().all(|value| *value > 0.0), "{figure}");
+        } else if let Some(throughput) = throughput {
+            // A load has latencies exactly if it completed a call.
+            assert_eq!(positive, values_of(&throughput["sizes"][index]).map(|value| value > 0.0), "{figure}");
+        } else if !may_be_zero {
+            assert_eq!(positive, [true; 2], "{figure}");
+        }
+        if positive == [true; 2] {
             let ratio = size["ratio"].as_f64().expect("a ratio");
             assert!((ratio * values[1] / values[0] - 1.0).abs() < 1e-9, "{figure}");
         }
@@ -102,7 +113,7 @@ fn every_scenario_reports_its_figures_for_both_systems() {
     let figures = std::thread::scope(|scope| {
         runs.map(|args| scope.spawn(move || scenarios(servers, args))).map(|run| run.join().expect("a run")).concat()
     });
-    figures.iter().for_each(assert_sane);
+    figures.iter().for_each(|figure| assert_sane(figure, &figures));
 
     let mut counts = BTreeMap::<_, usize>::new();
     for figure in &figures {
@@ -119,13 +130,6 @@ fn every_scenario_reports_its_figures_for_both_systems() {
         figures.iter().find(|figure| figure["scenario"] == scenario && figure["name"] == name).expect(name)
     };
     for system in 0..2 {
-        // A steady load has latencies exactly if a call completed in its window.
-        for name in figures.iter().filter_map(|figure| figure["name"].as_str()?.strip_suffix("300/s: throughput")) {
-            let is_positive = |part: &str| {
-                find("wan", &format!("{name}300/s: {part}"))["sizes"][0]["values"][system].as_f64() > Some(0.0)
-            };
-            assert_eq!(["p50", "p99"].map(is_positive), [is_positive("throughput"); 2], "{name}");
-        }
         // A put cannot be faster than the relay, unless the members bypass it. It adds 8 ms even if its timer is exact.
         for name in ["peer round trip", "lone put at the leader: p50"] {
             let figure = find("wan", name);
