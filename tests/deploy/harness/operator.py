@@ -67,6 +67,7 @@ class Operator(Resources):
     """The chart's release in the default namespace."""
 
     def __init__(self, cluster: Kubernetes, work: Path) -> None:
+        assert QUORATE.with_name(NAME).is_file(), f"the image needs {NAME} beside {QUORATE}"
         super().__init__(cluster)
         self._work = work
         cluster.reach_services()
