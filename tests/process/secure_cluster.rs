@@ -113,6 +113,8 @@ fn the_administrators_certificate_is_renewed_after_another_has_taken_its_name() 
     );
     for (step, renewals) in [("true", 2), ("mv pki/root.crt pki/root.key admin/", 1)] {
         let before = home.run(&format!("cd cluster; {step}; cat admin/root.crt"));
+        let listed = home.run("quorate cert list --dir cluster/pki");
+        assert_eq!(listed.matches(" client  root ").count(), renewals, "{listed}");
         let said = home.run("quorate cert renew --dir cluster/pki");
         assert_eq!(said.matches("root.crt").count(), renewals, "{said}");
         assert_ne!(home.run("cat cluster/admin/root.crt"), before, "{step}");

@@ -160,7 +160,7 @@ impl CertArgs {
                 let renew = || directory.renew(&names, *days, *within).map_err(CliError::failed);
                 return super::init::renew_everywhere(&self.dir, renew);
             }
-            CertCommand::List => directory.list(),
+            CertCommand::List => directory.list(&super::init::unlinked_certificates(&self.dir)?),
         };
         report.map_err(CliError::failed)
     }

@@ -96,7 +96,7 @@ impl Authority {
     /// The same CA with a later expiry, or `None` if that is not due.
     pub fn renewed(&self) -> Result<Option<Self>, Error> {
         let files = self.write("ca")?;
-        if files.directory().list()?.certificates.iter().all(|ca| ca.not_after.days_from_now() > CA_RENEWAL_DAYS) {
+        if files.directory().list(&[])?.certificates.iter().all(|ca| ca.not_after.days_from_now() > CA_RENEWAL_DAYS) {
             return Ok(None);
         }
         files.directory().renew(&["ca".parse()?], Some(Days::CA), None)?;
@@ -112,7 +112,7 @@ impl Authority {
 
     /// That of the certificate that signs, in seconds since 1970.
     fn validity(&self) -> Result<Range<i64>, Error> {
-        let chain = self.write("ca")?.directory().list()?.certificates;
+        let chain = self.write("ca")?.directory().list(&[])?.certificates;
         let seconds = |time: String| time.parse().map_or(0, Timestamp::as_second);
         Ok(chain.first().map_or(0..0, |ca| seconds(ca.not_before.to_string())..seconds(ca.not_after.to_string())))
     }
@@ -135,7 +135,7 @@ impl Authority {
         }
         let files = self.write("leaf")?;
         fs::write(files.certificate(), value(secret, "tls.crt").unwrap_or_default())?;
-        let listed = files.directory().list()?.certificates;
+        let listed = files.directory().list(&[])?.certificates;
         let (leaves, cas): (Vec<&Summary>, Vec<&Summary>) = listed.iter().partition(|it| it.name == "leaf");
         let Some(leaf) = leaves.first().filter(|leaf| leaf.problem.is_none() && value(secret, "tls.key").is_some())
         else {

@@ -164,17 +164,19 @@ impl Directory {
         Ok(batch.report)
     }
 
-    /// Lists the `.crt` files, the CA first. Reads no keys. Unreadable files are reported in [`Report::errors`].
+    /// Lists the `.crt` files, the CA first, and then those in `elsewhere`. Reads no keys. Unreadable files are reported in
+    /// [`Report::errors`].
     ///
     /// # Errors
     /// The directory cannot be read or holds no `.crt` file.
-    pub fn list(&self) -> Result<Report, Error> {
+    pub fn list(&self, elsewhere: &[PathBuf]) -> Result<Report, Error> {
         let ca_path = self.pair(CA).cert;
         let mut paths = Vec::from_iter(self.certificate_paths()?);
         if paths.is_empty() {
             return Err(Error::file(&self.path, "it holds no .crt files; run `quorate cert init`"));
         }
         paths.sort_by_key(|path| *path != ca_path);
+        paths.extend_from_slice(elsewhere);
         let trusted = files::certificates(&ca_path).ok();
         let mut report = Report::default();
         for path in paths {

@@ -12,7 +12,7 @@
 //! let hosts: [Host; 2] = ["10.0.0.1".parse()?, "*.db.example.com".parse()?];
 //! directory.init(&hosts, Days::LEAF, Days::CA)?;
 //! directory.issue_client(&"app".parse()?, Days::LEAF)?;
-//! assert_eq!(directory.list()?.certificates.len(), 4);
+//! assert_eq!(directory.list(&[])?.certificates.len(), 4);
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 

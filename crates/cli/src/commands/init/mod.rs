@@ -8,7 +8,7 @@ mod plan;
 mod renewal;
 mod templates;
 
-pub(super) use renewal::renew_everywhere;
+pub(super) use renewal::{renew_everywhere, unlinked_certificates};
 
 use std::path::PathBuf;
 
