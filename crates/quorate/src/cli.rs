@@ -36,10 +36,10 @@ A command can be abbreviated to any unique prefix: `quorate mem list`.
 
 Exit codes:
   0    success
-  1    request rejected or timed out; unknown command or option
+  1    request rejected or timed out; unknown command or option; any other invalid value
   2    authentication failed; lease query failed
   3    invalid input to `apply`, `txn` or `watch -i`
-  4    unsupported option value
+  4    a value that is not among an option's choices
   5    watch or snapshot interrupted
   6    `apply --check` found a difference
   7    the condition of `put` or `del` does not hold

@@ -123,7 +123,9 @@ async fn resume(source: &Cluster, existing: Existing, migrator: &Migrator) -> Re
     // Their leases end on the source, and following that would delete their keys.
     if !is_held && control::has_lease_holders(target).await? {
         return Err(Error::Unsuitable(
-            "clients already hold leases on the target, as they do after a cutover; nothing was changed".to_owned(),
+            "clients already hold leases on the target, so nothing was changed. Either the cutover is done, or the target \
+             is in use; check --endpoints and --keyspace"
+                .to_owned(),
         ));
     }
     let migration = Migration::new(source.clone(), target.clone(), migrator.txn_ops_max);

@@ -105,6 +105,7 @@ fn list(trash: &TrashListResponse, output: Output) -> Result<(), CliError> {
 fn as_entry(keyspace: &DeletedKeyspace) -> TrashEntry {
     let mut members: Vec<_> = keyspace.copies.iter().map(|copy| copy.member_name.as_str()).collect();
     members.sort_unstable();
+    members.dedup();
     let left = Duration::from_millis(keyspace.expires_millis).saturating_sub(UNIX_EPOCH.elapsed().unwrap_or_default());
     let mut entry = keyspace.copies.first().cloned().unwrap_or_default();
     entry.id.clone_from(&keyspace.id);

@@ -223,7 +223,10 @@ async fn explain_removal_error(client: &Client, id: u64, error: &Error) -> Strin
     let keyspaces = client.keyspace_list().await.unwrap_or_default();
     let mut replicas = keyspaces.iter().filter(|keyspace| keyspace.name != "default").flat_map(|named| &named.replicas);
     if replicas.any(|replica| replica.member_id == id) {
-        format!("{reason}. The member holds replicas of keyspaces; move them first with `quorate member drain {id:x}`")
+        format!(
+            "{reason}. The member holds replicas of keyspaces. If `quorate status` shows another member as down, start \
+             that; otherwise move them first with `quorate member drain {id:x}`"
+        )
     } else {
         reason.to_owned()
     }

@@ -271,7 +271,7 @@ fn limits(out: &mut Scrape, shared: &SharedState) {
     for usage in measured() {
         family.sample([usage.limit.as_str()], usage.max);
     }
-    let help = "Whether the limit rejects calls, or did so within the last minute.";
+    let help = "Whether this member's limit rejects calls, or did so within the last minute.";
     let mut family = out.gauge_vec("quorate_limit_reached", help, &["limit"]);
     for usage in &usages {
         family.sample([usage.limit.as_str()], usage.is_reached);
