@@ -65,6 +65,7 @@ const API_TEST_FILES: &[&str] = &[
 /// Name prefixes of the tests that do not apply, with the reason.
 const SKIPPED: &[(&[&str], &str)] = &[
     (&["TestBalancerUnderBlackholeKeepAliveWatch"], "expects a ping after 1 s, and gRPC waits 10 s; etcd fails it too"),
+    (&["TestBalancerUnderNetworkPartitionWatch"], "expect `no leader`; Quorate sends the watch to another member"),
     (
         &["TestBalancerUnderServerStopInflightSerializableGetOnRestart"],
         "a process serves only once it has a leader, as in etcd",

@@ -73,6 +73,8 @@ pub enum Others {
     Declined,
     /// None has taken the call even as a [last resort](Route::LastResort).
     Exhausted,
+    /// They have declined it, and the processes of so many have ended that no member can have a leader.
+    Gone,
 }
 
 /// Who serves a call.
@@ -127,7 +129,7 @@ pub(crate) fn who_serves(replica: ReplicaState, contact: Contact, demand: Demand
         (ReplicaState::Full, _) if demand.need == Need::Nothing => Route::Here,
         (ReplicaState::Fit | ReplicaState::Slow | ReplicaState::Unfit | ReplicaState::Full, _) => {
             if is_blocked {
-                without_a_leader(contact, demand)
+                without_a_leader(contact, demand, others)
             } else {
                 Route::Here
             }
@@ -139,7 +141,7 @@ pub(crate) fn who_serves(replica: ReplicaState, contact: Contact, demand: Demand
             send_away
         }
         (ReplicaState::Absent, Others::Declined) => Route::LastResort,
-        (ReplicaState::Absent, Others::Exhausted) => {
+        (ReplicaState::Absent, Others::Exhausted | Others::Gone) => {
             if can_be_sent_away {
                 send_away
             } else {
@@ -150,11 +152,15 @@ pub(crate) fn who_serves(replica: ReplicaState, contact: Contact, demand: Demand
 }
 
 /// The call needs a leader, and no replica that this member reaches has one.
-fn without_a_leader(contact: Contact, demand: Demand) -> Route {
+fn without_a_leader(contact: Contact, demand: Demand, others: Others) -> Route {
     let is_stream = matches!(demand.need, Need::Stream | Need::Renewal { .. });
     let wants_no_leader =
         demand.requires_leader && demand.need != Need::Login && (!is_stream || contact == Contact::Lost);
     if demand.client == Client::Go && !wants_no_leader {
+        // No member would do better, and the client's `Watch` blocks until one has accepted the stream.
+        if is_stream && others == Others::Gone {
+            return if demand.requires_leader { Route::Wait } else { Route::Here };
+        }
         return if contact >= Contact::CutOff { Route::Refuse(Refusal::SendAway) } else { Route::Wait };
     }
     let loses_its_lease = matches!(demand.need, Need::Renewal { is_electing: false, .. });
@@ -175,7 +181,7 @@ mod tests {
     use super::Client::{Embedded, Go, Other};
     use super::Contact::{CutOff, InTouch, Leaderless, Lost};
     use super::Need::{Login, Nothing, Quorum, Stream};
-    use super::Others::{Declined, Exhausted, Untried};
+    use super::Others::{Declined, Exhausted, Gone, Untried};
     use super::ReplicaState::{Absent, Fit, Full, OutOfService, Slow, Unfit};
     use super::Route::{Elsewhere, Here, LastResort, Wait};
     use super::*;
@@ -246,6 +252,11 @@ mod tests {
             (Absent, InTouch, new(Go, Quorum), Exhausted, Wait),
             (Absent, CutOff, new(Go, Quorum), Declined, SEND_AWAY),
             (Absent, CutOff, new(Go, Stream), Exhausted, SEND_AWAY),
+            // Its streams stay if it has nowhere to go.
+            (Fit, Lost, new(Go, Stream), Gone, Here),
+            (Fit, CutOff, accepted(hasleader(Go, RENEWAL)), Gone, Wait),
+            (Fit, Lost, accepted(hasleader(Go, Stream)), Gone, NO_LEADER),
+            (Fit, Lost, new(Go, Quorum), Gone, SEND_AWAY),
             // Other clients are served as by etcd, but a renewal fails in time for another member.
             (Fit, Lost, new(Other, Quorum), Declined, Here),
             (Fit, Lost, accepted(new(Other, Stream)), Declined, Here),

@@ -241,6 +241,28 @@ fn a_member_that_is_cut_off_sends_only_the_go_client_away() {
 }
 
 #[test]
+fn the_go_clients_watches_stay_if_the_other_voters_have_ended() {
+    for keyspace in [DEFAULT_KEYSPACE, NAMED] {
+        let mut fleet = start();
+        let (_, follower) = roles(&mut fleet, keyspace);
+        let go = Caller::connect(&mut fleet, follower, keyspace).with(GO);
+        let [open_watch, insistent_watch] = [&go, &go.with(HAS_LEADER)].map(|caller| caller.watch(&fleet));
+        run_for_ms(&mut fleet, 100);
+
+        for other in [1, 2] {
+            fleet.cluster.machines[(follower + other) % 3].kill();
+        }
+        run_for_ms(&mut fleet, 2500);
+        assert!(insistent_watch.is_empty(), "{keyspace}");
+        let new_watch = go.watch(&fleet);
+        run_for_ms(&mut fleet, 2500);
+        assert_eq!(ended(insistent_watch).unwrap().1, Error::NoLeader.to_string(), "{keyspace}");
+        assert!(open_watch.is_empty() && new_watch.is_empty(), "{keyspace}");
+        assert_eq!(finish(|fleet| go.put(fleet), &mut fleet), Err(SENT_AWAY.into()));
+    }
+}
+
+#[test]
 fn a_member_without_a_replica_avoids_one_that_has_lost_its_leader() {
     let mut fleet = start();
     let caller = Caller::connect(&mut fleet, OUTSIDER, NAMED).with(GO);
