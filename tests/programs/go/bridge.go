@@ -31,18 +31,23 @@ type link struct {
 }
 
 func newBridge(from, to string, dialer func(net.Conn) *member) *bridge {
-	l, err := net.Listen("tcp", from)
-	if err != nil {
-		panic(err)
-	}
-	b := &bridge{l: l, to: to, conns: map[net.Conn]struct{}{}, cut: map[*member]map[*link]bool{}, dialer: dialer}
-	go b.serve()
+	b := &bridge{to: to, conns: map[net.Conn]struct{}{}, cut: map[*member]map[*link]bool{}, dialer: dialer}
+	b.listen(from)
 	return b
 }
 
-func (b *bridge) serve() {
+func (b *bridge) listen(address string) {
+	l, err := net.Listen("tcp", address)
+	if err != nil {
+		panic(err)
+	}
+	b.l = l
+	go b.serve(l)
+}
+
+func (b *bridge) serve(listener net.Listener) {
 	for {
-		in, err := b.l.Accept()
+		in, err := listener.Accept()
 		if err != nil {
 			return
 		}

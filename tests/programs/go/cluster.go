@@ -230,6 +230,9 @@ func (m *member) Metric(name string) (string, error) {
 func (m *member) launch() error {
 	if m.peerBridge == nil {
 		m.peerBridge = newBridge(m.peer, freePort(), m.cluster.dialer)
+	} else {
+		m.peerBridge.l.Close()
+		m.peerBridge.listen(m.peer)
 	}
 	c := "http://" + m.client
 	args := []string{"--name", m.name, "--data-dir", m.DataDir, "--heartbeat-interval", fmt.Sprint(tickDuration.Milliseconds()),
@@ -286,6 +289,8 @@ func (m *member) Stop(t testing.TB) {
 	if m.process == nil {
 		return
 	}
+	// Peers must find the port closed, as they would without the bridge.
+	m.peerBridge.l.Close()
 	m.process.Process.Signal(syscall.SIGTERM)
 	select {
 	case <-m.done:
