@@ -20,7 +20,7 @@ pub enum Exit {
     BadConnection,
     /// Invalid input to `apply`, `txn` or `watch -i`.
     InvalidInput,
-    /// Unsupported option value.
+    /// An unsupported option value, or `member replace` on a cluster of etcd.
     BadFeature,
     /// A watch or snapshot was interrupted.
     Interrupted,

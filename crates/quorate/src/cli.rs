@@ -39,7 +39,7 @@ Exit codes:
   1    request rejected or timed out; unknown command or option; any other invalid value
   2    authentication failed; lease query failed
   3    invalid input to `apply`, `txn` or `watch -i`
-  4    a value that is not among an option's choices
+  4    a value that is not among an option's choices; `member replace` on a cluster of etcd
   5    watch or snapshot interrupted
   6    `apply --check` found a difference
   7    the condition of `put` or `del` does not hold

@@ -222,9 +222,14 @@ impl<H: ApplyHooks> RaftGroup<H> {
         self.reads.read_index(reader)
     }
 
+    /// Whether `counts` holds for a majority of the voters.
+    pub(crate) fn is_majority(&self, counts: impl Fn(MemberId) -> bool) -> bool {
+        is_majority(self.view.membership().membership().get_joint_config(), counts)
+    }
+
     /// Whether this member and `other` are a majority of the voters.
     pub(crate) fn is_majority_with(&self, other: MemberId) -> bool {
-        is_majority(self.view.membership().membership().get_joint_config(), |id| [self.view.id, other].contains(&id))
+        self.is_majority(|id| [self.view.id, other].contains(&id))
     }
 
     /// See [`RaftView::replica_term`].

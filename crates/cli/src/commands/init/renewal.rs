@@ -42,7 +42,7 @@ pub fn renew_everywhere<T>(pki: &Path, renew: impl FnOnce() -> Result<T, CliErro
 pub fn unlinked_certificates(pki: &Path) -> Result<Vec<PathBuf>, CliError> {
     let read = |path: &Path| fs::read(pki.join(path)).ok();
     let mut links = links(pki)?;
-    links.retain(|(name, target)| [name, &substitute(name)].iter().all(|link| read(link.as_ref()) != read(target)));
+    links.retain(|(name, target)| ![name, &substitute(name)].map(|link| read(link.as_ref())).contains(&read(target)));
     Ok(links.into_iter().map(|(_, target)| pki.join(target)).collect())
 }
 

@@ -25,8 +25,8 @@ impl LocalKeyspace {
         // As in etcd, such a call fails as soon as an election begins.
         let misses_leader = demand.requires_leader && !self.group().has_leader();
         let contact = if misses_leader { condition.contact.max(Contact::Leaderless) } else { condition.contact };
-        let is_alone = contact >= Contact::CutOff && others == Others::Declined && self.group().is_quorum_gone();
-        let others = if is_alone { Others::Gone } else { others };
+        let may_be_sent_away = demand.client == Client::Go && contact >= Contact::CutOff && others == Others::Declined;
+        let others = if may_be_sent_away && self.group().is_quorum_gone() { Others::Gone } else { others };
         let route = who_serves(condition.replica_state(), contact, demand, others);
         // A replica that is out of service keeps every call that it would keep otherwise, so most calls skip this check.
         if route != Route::Here && (self.check_running().is_err() || self.reject_on_learner().is_err()) {

@@ -81,9 +81,7 @@ impl Group {
 
     /// Whether the voters whose processes have not visibly ended are too few for a quorum.
     pub(crate) fn is_quorum_gone(&self) -> bool {
-        let voters = self.raft.voters_in_log();
-        let remaining = voters.iter().filter(|&&voter| !self.peers.conditions.is_gone(voter)).count();
-        !voters.is_empty() && remaining <= voters.len() / 2
+        !self.raft.is_majority(|voter| !self.peers.conditions.is_gone(voter))
     }
 
     /// Applies a new verdict on the storage before the next check, because a full disk must take no more writes.
