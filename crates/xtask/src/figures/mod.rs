@@ -44,7 +44,7 @@ const BENCHMARKS: &[(&str, &str)] = &[
     ("import", "quorate-bench transfer QUORATE 300000 --formats csv"),
     ("watches", "quorate-bench --etcd ETCD --workloads watch --rounds 1 --seconds 10 --warm-up 0.5"),
     ("low-rate", "quorate-bench --etcd ETCD --workloads put --clients 16 --rate 12 --rounds 1 --seconds 20"),
-    ("hour", "quorate-bench hour --nodes 15000 --chart docs/concepts/hour.svg"),
+    ("hour", "quorate-bench hour --nodes 10000 --chart docs/concepts/hour.svg"),
 ];
 
 /// Runs the named benchmarks, or all of them, and rewrites the tables.
