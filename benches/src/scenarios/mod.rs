@@ -59,6 +59,8 @@ pub enum Scenario {
     Delete,
     /// Revoking a lease that holds every key, beside a writer
     Revoke,
+    /// Puts and gets, to compare with `tls`
+    Plain,
     /// Puts and gets with TLS and auth
     Tls,
     /// Puts, gets and the floor with a delay between members
@@ -80,7 +82,7 @@ impl Scenario {
             Memory | Restart | CatchUp | Restore | Cold | Multiplex | Lists | Compaction => {
                 Setup { members: 1, ..cluster }
             }
-            Floor | Txn | Kubernetes | Delete | Soak => cluster,
+            Floor | Txn | Kubernetes | Delete | Plain | Soak => cluster,
             Revoke => Setup { leased: true, ..cluster },
             Tls => Setup { network: Network::Tls, ..cluster },
             Wan => Setup { network: Network::Delayed(options.peer_round_trip), ..cluster },
@@ -89,7 +91,7 @@ impl Scenario {
 
     /// Whether the results would depend on how much history the earlier scenarios wrote, or on keys they deleted.
     fn needs_new_cluster(self) -> bool {
-        matches!(self, Scenario::Compaction | Scenario::Delete | Scenario::Soak)
+        matches!(self, Scenario::Compaction | Scenario::Delete | Scenario::Plain | Scenario::Soak)
     }
 
     fn measure(self, runtime: &Runtime, fixture: &mut Fixture) -> Result<Vec<Figure>> {
@@ -107,6 +109,7 @@ impl Scenario {
             Scenario::Txn => requests::txn(fixture),
             Scenario::Kubernetes => requests::kubernetes(fixture),
             Scenario::Delete | Scenario::Revoke => block_on(runtime, bulk::removal(fixture)),
+            Scenario::Plain => requests::puts_and_gets(fixture),
             Scenario::Tls => {
                 block_on(runtime, fixture.enable_auth())?;
                 requests::puts_and_gets(fixture)

@@ -107,7 +107,7 @@ fn every_scenario_reports_its_figures_for_both_systems() {
         "--sizes=200,1000 --scenarios=memory,lists",
         "--sizes=600 --scenarios=restart,catch-up,cold,multiplex",
         "--sizes=200 --scenarios=compaction,floor,txn,kubernetes,delete",
-        "--sizes=200 --scenarios=revoke,tls",
+        "--sizes=200 --scenarios=revoke,plain,tls",
         "--sizes=200 --scenarios=wan,soak",
     ];
     let figures = std::thread::scope(|scope| {
@@ -123,7 +123,7 @@ fn every_scenario_reports_its_figures_for_both_systems() {
     assert_eq!(
         counts.join(", "),
         "catch-up 2, cold 6, compaction 8, delete 4, floor 6, kubernetes 5, lists 13, memory 4, multiplex 14, \
-         restart 2, revoke 4, soak 9, tls 15, txn 5, wan 36"
+         plain 15, restart 2, revoke 4, soak 9, tls 15, txn 5, wan 36"
     );
 
     let find = |scenario: &str, name: &str| {

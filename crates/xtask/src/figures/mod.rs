@@ -24,9 +24,16 @@ const PAGES: [&str; 2] = ["README.md", "docs/concepts/PERFORMANCE.md"];
 const BENCHMARKS: &[(&str, &str)] = &[
     ("puts", "quorate-bench --etcd ETCD --workloads put --clients 1,64 --rounds 3 --seconds 10 --warm-up 0.5"),
     ("gets", "quorate-bench --etcd ETCD --workloads get --clients 64,1000 --rounds 3 --seconds 10 --warm-up 0.5"),
-    // A virtual machine's speed drifts, and readers compare these with the two above.
-    ("tls-txn", "quorate-bench --etcd ETCD --scenarios txn,tls --sizes 10000 --seconds 10 --warm-up 0.5"),
-    ("zones", "quorate-bench --etcd ETCD --scenarios wan --no-wan-floor --peer-rtt-ms 40 --sizes 1000 --seconds 10"),
+    (
+        "tls-txn",
+        "quorate-bench --etcd ETCD --scenarios txn,plain,tls --sizes 10000 --scenario-rounds 3 --seconds 10 \
+         --warm-up 0.5",
+    ),
+    (
+        "zones",
+        "quorate-bench --etcd ETCD --scenarios wan --no-wan-floor --peer-rtt-ms 40 --sizes 1000 --scenario-rounds 3 \
+         --seconds 10",
+    ),
     (
         "apiserver",
         "quorate-bench space --peer ETCD --kube-apiserver APISERVER --pods 2000 --no-uncompressed --no-generated",
