@@ -30,14 +30,19 @@ pub struct ClusterSpec {
     /// The zones to spread the members over. Without any, a spread over all zones is preferred.
     #[schemars(length(max = 32), inner(pattern(ZONE)), transform = set, extend("default" = []))]
     pub zones: Vec<String>,
+    /// The members' volumes.
     #[schemars(extend("default" = {}))]
     pub storage: Storage,
+    /// The CA and the certificates that the operator issues.
     #[schemars(extend("default" = {}))]
     pub tls: Tls,
+    /// Authentication of clients.
     #[schemars(extend("default" = {}))]
     pub auth: Auth,
+    /// Encryption at rest.
     #[schemars(extend("default" = {}))]
     pub encryption: Encryption,
+    /// The continuous backup.
     #[schemars(extend("default" = {}))]
     pub backup: Backup,
     /// An archive from which the new cluster starts. It has no effect afterwards.
@@ -75,6 +80,7 @@ pub struct ClusterSpec {
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct NetworkAccess {
+    /// Set it to false to delete the NetworkPolicy and keep these settings.
     #[schemars(extend("default" = true))]
     pub enabled: bool,
     /// The peers that may use the client port, as in the `from` of a NetworkPolicy. By default, this namespace's pods.
@@ -87,6 +93,7 @@ pub struct NetworkAccess {
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Scraping {
+    /// Set it to false to delete the ServiceMonitor and keep these settings.
     #[schemars(extend("default" = true))]
     pub enabled: bool,
     /// The alert QuorateKeyspaceCannotCommit relies on the default.
@@ -186,6 +193,7 @@ pub struct Backup {
 #[serde(rename_all = "camelCase")]
 #[schemars(transform = rule("!has(self.toTime) || !has(self.toRevision)", "set only one of toTime and toRevision"))]
 pub struct ClusterRestore {
+    /// The URL of the archive.
     #[schemars(pattern(STORE_URL))]
     pub url: String,
     /// Restores the state at this time. By default, everything that is archived.
@@ -234,14 +242,19 @@ pub enum RecoveryPhase {
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PodSettings {
+    /// More labels for the pods.
     #[schemars(extend("default" = {}))]
     pub labels: BTreeMap<String, String>,
+    /// More annotations for the pods.
     #[schemars(extend("default" = {}))]
     pub annotations: BTreeMap<String, String>,
+    /// The requests and limits of the container.
     #[schemars(extend("default" = {"requests": {"cpu": "250m", "memory": "512Mi"}, "limits": {"memory": "2Gi"}}))]
     pub resources: Value,
+    /// The security context of the pod. It replaces the whole default.
     #[schemars(extend("default" = default_security_context()))]
     pub security_context: Value,
+    /// The labels that a pod's node must have.
     #[schemars(with = "Option<BTreeMap<String, String>>")]
     pub node_selector: Option<Value>,
     /// A podAntiAffinity replaces the preference for one member on each node.
@@ -250,12 +263,16 @@ pub struct PodSettings {
     /// More volumes, such as one with the private CA of the backup store.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<Value>,
+    /// Where the container mounts those volumes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volume_mounts: Vec<Value>,
+    /// The taints that the pods tolerate.
     #[schemars(with = "Option<Vec<Value>>")]
     pub tolerations: Option<Value>,
+    /// The Secrets with which to pull the image.
     #[schemars(with = "Option<Vec<schema::Reference>>")]
     pub image_pull_secrets: Option<Value>,
+    /// The PriorityClass of the pods.
     pub priority_class_name: Option<String>,
     /// A ServiceAccount whose workload identity may use the backup store.
     pub service_account_name: Option<String>,

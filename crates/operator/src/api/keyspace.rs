@@ -50,6 +50,7 @@ pub struct KeyspaceSpec {
     /// An archive of its own, besides the cluster's. It uses the cluster's credentials.
     #[schemars(pattern(STORE_URL))]
     pub backup_url: Option<String>,
+    /// The roles besides root. Once a user or a role is listed, the operator deletes all others.
     #[schemars(length(max = 128), transform = keyed_by("name"), extend("default" = []))]
     pub roles: Vec<Role>,
     /// Users besides root. Once a user or a role is listed, all that are not listed are deleted.
@@ -80,9 +81,11 @@ pub struct KeyspaceSpec {
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Role {
+    /// The name by which users refer to the role.
     #[schemars(pattern(USER_NAME), length(max = 63))]
     #[schemars(transform = rule("self != 'root'", "the role root is built in"))]
     pub name: String,
+    /// The keys that the role may access.
     #[schemars(length(max = 128), extend("default" = []))]
     pub permissions: Vec<Permission>,
 }
@@ -90,7 +93,9 @@ pub struct Role {
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[schemars(transform = rule("has(self.key) != has(self.prefix)", "set either key or prefix"))]
 pub struct Permission {
+    /// What the role may do with the keys.
     pub access: Access,
+    /// A single key. Set either this or prefix.
     #[schemars(length(min = 1))]
     pub key: Option<String>,
     /// An empty prefix covers all keys.
@@ -108,12 +113,14 @@ pub enum Access {
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct User {
+    /// The name with which the user logs in.
     #[schemars(pattern(USER_NAME), length(max = 63))]
     #[schemars(transform = rule(
         "self != 'root'",
         "the operator manages the user root; give another user the role root"
     ))]
     pub name: String,
+    /// The names of the user's roles.
     #[schemars(length(max = 128), inner(length(min = 1)), transform = set, extend("default" = []))]
     pub roles: Vec<String>,
     /// A Secret with the user's password in `password`.

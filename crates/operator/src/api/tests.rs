@@ -83,6 +83,25 @@ fn the_types_and_the_crds_have_the_same_fields() {
     check_agreement::<KeyspaceSpec>();
 }
 
+/// The paths of the fields without a description. Those inside Kubernetes' own types need none.
+fn undescribed(schema: &Value, path: &str) -> Vec<String> {
+    let mut paths = Vec::new();
+    for (name, field) in schema.get("items").unwrap_or(schema)["properties"].as_object().into_iter().flatten() {
+        let path = format!("{path}.{name}");
+        if !matches!(name.as_str(), "affinity" | "imagePullSecrets") {
+            paths.extend(undescribed(field, &path));
+        }
+        paths.extend(field.get("description").is_none().then_some(path));
+    }
+    paths
+}
+
+#[test]
+fn kubectl_explain_describes_every_field() {
+    assert_eq!(undescribed(&schema::<ClusterSpec>("spec"), "cluster"), [""; 0]);
+    assert_eq!(undescribed(&schema::<KeyspaceSpec>("spec"), "keyspace"), [""; 0]);
+}
+
 #[test]
 fn only_the_clusters_own_pods_have_an_ordinal() {
     let cluster = cluster(json!({}));

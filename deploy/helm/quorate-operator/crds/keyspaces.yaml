@@ -138,9 +138,13 @@ spec:
                 type: boolean
               roles:
                 default: []
+                description: >-
+                  The roles besides root. Once a user or a role is listed, the operator deletes
+                  all others.
                 items:
                   properties:
                     name:
+                      description: The name by which users refer to the role.
                       maxLength: 63
                       pattern: ^[A-Za-z0-9_][A-Za-z0-9._-]*$
                       type: string
@@ -149,15 +153,18 @@ spec:
                         rule: self != 'root'
                     permissions:
                       default: []
+                      description: The keys that the role may access.
                       items:
                         properties:
                           access:
+                            description: What the role may do with the keys.
                             enum:
                             - read
                             - write
                             - readwrite
                             type: string
                           key:
+                            description: A single key. Set either this or prefix.
                             minLength: 1
                             type: string
                           prefix:
@@ -194,6 +201,7 @@ spec:
                 items:
                   properties:
                     name:
+                      description: The name with which the user logs in.
                       maxLength: 63
                       pattern: ^[A-Za-z0-9_][A-Za-z0-9._-]*$
                       type: string
@@ -207,6 +215,7 @@ spec:
                       type: string
                     roles:
                       default: []
+                      description: The names of the user's roles.
                       items:
                         minLength: 1
                         type: string

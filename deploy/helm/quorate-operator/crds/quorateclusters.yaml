@@ -47,6 +47,7 @@ spec:
             properties:
               auth:
                 default: {}
+                description: Authentication of clients.
                 properties:
                   enabled:
                     default: true
@@ -63,6 +64,7 @@ spec:
                 type: string
               backup:
                 default: {}
+                description: The continuous backup.
                 properties:
                   credentialsSecret:
                     description: >-
@@ -101,6 +103,7 @@ spec:
                 type: string
               encryption:
                 default: {}
+                description: Encryption at rest.
                 properties:
                   enabled:
                     default: true
@@ -173,6 +176,7 @@ spec:
                     type: array
                   enabled:
                     default: true
+                    description: Set it to false to delete the NetworkPolicy and keep these settings.
                     type: boolean
                   monitoring:
                     default:
@@ -206,8 +210,10 @@ spec:
                     additionalProperties:
                       type: string
                     default: {}
+                    description: More annotations for the pods.
                     type: object
                   imagePullSecrets:
+                    description: The Secrets with which to pull the image.
                     items:
                       properties:
                         name:
@@ -220,12 +226,15 @@ spec:
                     additionalProperties:
                       type: string
                     default: {}
+                    description: More labels for the pods.
                     type: object
                   nodeSelector:
                     additionalProperties:
                       type: string
+                    description: The labels that a pod's node must have.
                     type: object
                   priorityClassName:
+                    description: The PriorityClass of the pods.
                     type: string
                   resources:
                     default:
@@ -234,6 +243,7 @@ spec:
                       requests:
                         cpu: 250m
                         memory: 512Mi
+                    description: The requests and limits of the container.
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                   securityContext:
@@ -245,17 +255,20 @@ spec:
                       runAsUser: 65532
                       seccompProfile:
                         type: RuntimeDefault
+                    description: The security context of the pod. It replaces the whole default.
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                   serviceAccountName:
                     description: A ServiceAccount whose workload identity may use the backup store.
                     type: string
                   tolerations:
+                    description: The taints that the pods tolerate.
                     items:
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                     type: array
                   volumeMounts:
+                    description: Where the container mounts those volumes.
                     items:
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
@@ -315,6 +328,7 @@ spec:
                     format: date-time
                     type: string
                   url:
+                    description: The URL of the archive.
                     pattern: ^((s3|gs|az)://[^/@\s]+(/.*)?|file:///.+)$
                     type: string
                 required:
@@ -330,6 +344,7 @@ spec:
                 properties:
                   enabled:
                     default: true
+                    description: Set it to false to delete the ServiceMonitor and keep these settings.
                     type: boolean
                   interval:
                     default: 5s
@@ -345,6 +360,7 @@ spec:
                 type: object
               storage:
                 default: {}
+                description: The members' volumes.
                 properties:
                   replaceUnreachableAfterMinutes:
                     default: 30
@@ -373,6 +389,7 @@ spec:
                     || self.storageClass == oldSelf.storageClass)
               tls:
                 default: {}
+                description: The CA and the certificates that the operator issues.
                 properties:
                   caOverlapMinutes:
                     description: >-
