@@ -22,7 +22,7 @@ pub enum Exit {
     InvalidInput,
     /// An unsupported option value, or `member replace` on a cluster of etcd.
     BadFeature,
-    /// A watch or snapshot was interrupted.
+    /// The command was interrupted, or a watch, a mirror or `snapshot save` failed.
     Interrupted,
     /// `apply --check` found a difference.
     Differs,

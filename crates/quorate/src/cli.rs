@@ -32,15 +32,15 @@ use crate::demo::DemoArgs;
 use crate::help;
 
 const AFTER_HELP: &str = "\
-A command can be abbreviated to any unique prefix: `quorate mem list`.
+Any command but `server` can be abbreviated to any unique prefix: `quorate mem list`.
 
-Exit codes:
+Exit codes, except for `server` and `check health`, which have their own:
   0    success
-  1    request rejected or timed out; unknown command or option; any other invalid value
+  1    request rejected or timed out; unhealthy endpoint; unknown command or option; invalid value
   2    authentication failed; lease query failed
   3    invalid input to `apply`, `txn` or `watch -i`
   4    a value that is not among an option's choices; `member replace` on a cluster of etcd
-  5    watch or snapshot interrupted
+  5    command interrupted; watch, mirror or `snapshot save` failed
   6    `apply --check` found a difference
   7    the condition of `put` or `del` does not hold
   128  missing, extra or malformed arguments";
