@@ -98,6 +98,14 @@ impl BurstClient {
         self.open("Lease/LeaseKeepAlive").await.map(KeepAliveStream)
     }
 
+    /// Opens a watch stream.
+    ///
+    /// # Errors
+    /// When the connection is closed.
+    pub async fn watches(&self) -> Result<WatchStream> {
+        self.open("Watch/Watch").await.map(WatchStream)
+    }
+
     /// Creates `count` watches at once on one stream, writes `key`, then cancels them all at once.
     ///
     /// # Errors
@@ -156,6 +164,25 @@ impl KeepAliveStream {
             ttls.push(response.ttl);
         }
         Ok(ttls)
+    }
+}
+
+/// An open Watch stream.
+#[derive(Debug)]
+pub struct WatchStream(Call);
+
+impl WatchStream {
+    /// Creates a watch of a key that does not change.
+    ///
+    /// # Errors
+    /// Unless the next response confirms it.
+    pub async fn create(&mut self) -> Result<()> {
+        let create = pb::WatchCreateRequest { key: bytes("quiet"), ..Default::default() };
+        let sent = self.0.send(&pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }, false);
+        // If the stream has ended, only its response says why.
+        let response: pb::WatchResponse = self.0.receive().await?;
+        ensure!(response.created && !response.canceled, "unexpected {response:?}");
+        sent
     }
 }
 

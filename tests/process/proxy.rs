@@ -360,7 +360,8 @@ async fn clients_leave_a_frozen_member() {
     }
 }
 
-/// The tunnel and the proxy's connections must outlast the responses that cross a cancellation.
+/// The tunnel and the proxy's connections must outlast the responses that cross a cancellation. A watch shares all of
+/// them with the reads, whereas renewals have their own tunnel.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn canceled_calls_end_no_other_stream() {
     let Some(quorate) = Quorate::find() else { return };
@@ -372,15 +373,15 @@ async fn canceled_calls_end_no_other_stream() {
     connect(&cluster.endpoints()).await.keyspace_create("shop", on_second_member, None).await.expect("a keyspace");
     let forwarder = [cluster.keyspace_endpoint(0, "shop")];
     let proxy = Proxy::start(quorate.binary(), cluster.dir(), &forwarder, "grpc-proxy start");
-    let lease = connect(&forwarder).await.lease().lease_grant(LeaseGrantRequest { id: 7, ttl: 600 }).await.unwrap().id;
+    connect(&forwarder).await.put("probe", "v", None).await.expect("a put");
 
     let client = BurstClient::connect(&format!("http://{}", proxy.address)).await.expect("a connection");
-    let mut stream = client.keep_alive().await.expect("a stream");
+    let mut stream = client.watches().await.expect("a stream");
+    stream.create().await.expect("a first watch");
     for _ in 0..6 {
-        assert_eq!(stream.renew(&[lease]).await.expect("a renewal"), [600]);
         client.cancel_burst(500).await.expect("a read");
+        stream.create().await.expect("another watch on the same stream");
     }
-    assert_eq!(stream.renew(&[lease]).await.expect("a renewal"), [600]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

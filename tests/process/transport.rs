@@ -70,6 +70,10 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     [&(payload.len() as u32).to_be_bytes()[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
 }
 
+fn is_end(kind: u8, flags: u8) -> bool {
+    kind == RST_STREAM || flags & END_STREAM != 0
+}
+
 /// An HTTP/2 client that controls its framing.
 struct RawClient {
     socket: BufReader<TcpStream>,
@@ -95,7 +99,14 @@ impl RawClient {
     /// Returns once the server has processed all earlier frames.
     fn set_stream_window(&mut self, bytes: u32) {
         self.send(&frame(SETTINGS, 0, 0, &[&[0, 4][..], &bytes.to_be_bytes()].concat()));
-        while !matches!(self.receive().expect("an open connection"), (SETTINGS, ACK, ..)) {}
+        loop {
+            match self.receive().expect("an open connection") {
+                (SETTINGS, ACK, ..) => return,
+                (kind, flags, stream, payload) => {
+                    assert!(stream == 0 || !is_end(kind, flags), "the stream has ended: {}", payload.escape_ascii());
+                }
+            }
+        }
     }
 
     /// The type, flags, stream and payload of the next frame. Acknowledges pings and settings.
@@ -140,7 +151,7 @@ impl RawClient {
         let mut data = Vec::new();
         while count > 0 {
             let (kind, flags, id, payload) = self.receive().expect("an open connection");
-            assert!(id != stream || kind != RST_STREAM && flags & END_STREAM == 0, "{count} messages are missing");
+            assert!(id != stream || !is_end(kind, flags), "{count} messages are missing");
             if (kind, id) == (DATA, stream) {
                 data.extend(payload);
             }
@@ -158,6 +169,7 @@ impl RawClient {
         let stream = self.open("KV/Put");
         self.send(&frame(DATA, END_STREAM, stream, KEY));
         self.expect_messages(stream, 1);
+        while !matches!(self.receive().expect("an open connection"), (HEADERS, _, id, _) if id == stream) {}
     }
 }
 
@@ -165,8 +177,10 @@ impl RawClient {
 async fn burst_at_a_stalled_handler(method: &str, message: &[u8]) {
     const MESSAGES: usize = 20_000;
     let Some(servers) = Servers::start(&[]).await else { return };
-    for address in &servers.addresses {
-        let mut client = RawClient::connect(address);
+    let mut clients = servers.addresses.each_ref().map(|address| RawClient::connect(address));
+    // The proxy connects to the member now. During a burst, its attempt could time out on a busy machine.
+    clients.iter_mut().for_each(RawClient::expect_put);
+    for mut client in clients {
         client.set_stream_window(0);
         let stream = client.open(method);
         client.send(&frame(DATA, 0, stream, message).repeat(MESSAGES));
