@@ -77,6 +77,8 @@ struct Workload {
     writes: u64,
     /// Target rate across all clients, or `None` for unthrottled.
     per_second: Option<u64>,
+    /// No write starts after this time, even if the cluster has been too slow for all of them.
+    duration_max: Duration,
 }
 
 const PERF_SECONDS: u64 = 60;
@@ -89,7 +91,8 @@ impl Load {
             Load::Large => (8000, 500),
             Load::ExtraLarge => (15_000, 1000),
         };
-        Workload { clients, writes: per_second * PERF_SECONDS, per_second: Some(per_second) }
+        let duration_max = Duration::from_secs(PERF_SECONDS);
+        Workload { clients, writes: per_second * PERF_SECONDS, per_second: Some(per_second), duration_max }
     }
 
     fn datascale(self) -> Workload {
@@ -99,7 +102,7 @@ impl Load {
             Load::Large => (1_000_000, 500),
             Load::ExtraLarge => (3_000_000, 1000),
         };
-        Workload { clients, writes, per_second: None }
+        Workload { clients, writes, per_second: None, duration_max: Duration::MAX }
     }
 }
 
@@ -253,18 +256,36 @@ fn key(prefix: &str, number: u64) -> Vec<u8> {
 }
 
 async fn write(client: &Client, prefix: &str, workload: Workload, signals: &mut Signals) -> LoadReport {
+    let put = {
+        let (client, prefix) = (client.clone(), prefix.to_owned());
+        move |number| {
+            let (client, key) = (client.clone(), key(&prefix, number));
+            async move { client.put(key, vec![b'v'; VALUE_BYTES], None).await.map(drop).map_err(|error| describe(&error)) }
+        }
+    };
+    run(workload, put, signals).await
+}
+
+/// Calls `put` with the number of each write.
+async fn run<F>(
+    workload: Workload,
+    put: impl Fn(u64) -> F + Clone + Send + 'static,
+    signals: &mut Signals,
+) -> LoadReport
+where
+    F: Future<Output = Result<(), String>> + Send,
+{
     let next = Arc::new(AtomicU64::new(0));
     let start = Instant::now();
     let mut clients = JoinSet::new();
     for _ in 0..workload.clients {
-        let client = client.clone();
-        let prefix = prefix.to_owned();
+        let put = put.clone();
         let next = Arc::clone(&next);
         clients.spawn(async move {
             let mut report = LoadReport::default();
             loop {
                 let number = next.fetch_add(1, Relaxed);
-                if number >= workload.writes {
+                if number >= workload.writes || start.elapsed() >= workload.duration_max {
                     return report;
                 }
                 if let Some(per_second) = workload.per_second {
@@ -272,9 +293,9 @@ async fn write(client: &Client, prefix: &str, workload: Workload, signals: &mut 
                     tokio::time::sleep_until(due.into()).await;
                 }
                 let sent = Instant::now();
-                match client.put(key(&prefix, number), vec![b'v'; VALUE_BYTES], None).await {
-                    Ok(_) => report.latency_seconds.push(sent.elapsed().as_secs_f64()),
-                    Err(error) => report.errors.push(describe(&error)),
+                match put(number).await {
+                    Ok(()) => report.latency_seconds.push(sent.elapsed().as_secs_f64()),
+                    Err(error) => report.errors.push(error),
                 }
             }
         });
@@ -372,6 +393,22 @@ mod tests {
         let keys: std::collections::HashSet<_> = (0..1000).map(|number| key("/p/", number)).collect();
         assert_eq!(keys.len(), 1000);
         assert!(keys.iter().all(|key| key.len() == 3 + KEY_BYTES && key.starts_with(b"/p/")));
+    }
+
+    #[tokio::test]
+    async fn perf_stops_in_time_on_a_slow_cluster_and_datascale_writes_everything() {
+        const LATENCY: Duration = Duration::from_millis(10);
+        let mut signals = Signals::new().unwrap();
+        let slow_put = |_| async {
+            tokio::time::sleep(LATENCY).await;
+            Ok(())
+        };
+        let perf = Load::Large.perf();
+        assert_eq!(perf.duration_max, Duration::from_mins(1));
+        let perf = Workload { clients: 1, writes: 50, duration_max: 5 * LATENCY, ..perf };
+        assert!(run(perf, slow_put, &mut signals).await.latency_seconds.len() <= 5);
+        let datascale = Workload { clients: 1, writes: 50, ..Load::Large.datascale() };
+        assert_eq!(run(datascale, slow_put, &mut signals).await.latency_seconds.len(), 50);
     }
 
     #[test]
