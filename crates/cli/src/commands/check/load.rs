@@ -256,12 +256,12 @@ fn key(prefix: &str, number: u64) -> Vec<u8> {
 }
 
 async fn write(client: &Client, prefix: &str, workload: Workload, signals: &mut Signals) -> LoadReport {
-    let put = {
-        let (client, prefix) = (client.clone(), prefix.to_owned());
-        move |number| {
-            let (client, key) = (client.clone(), key(&prefix, number));
-            async move { client.put(key, vec![b'v'; VALUE_BYTES], None).await.map(drop).map_err(|error| describe(&error)) }
-        }
+    let client = client.clone();
+    let prefix = prefix.to_owned();
+    let put = move |number| {
+        let client = client.clone();
+        let key = key(&prefix, number);
+        async move { client.put(key, vec![b'v'; VALUE_BYTES], None).await.map(drop).map_err(|error| describe(&error)) }
     };
     run(workload, put, signals).await
 }
