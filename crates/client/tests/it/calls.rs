@@ -82,6 +82,7 @@ async fn a_cluster_without_a_leader_reports_writes_as_unavailable() {
 #[derive(Default)]
 struct Progress {
     acknowledged: AtomicUsize,
+    is_interrupted: AtomicBool,
     stop: AtomicBool,
 }
 
@@ -103,7 +104,10 @@ async fn put_until_stopped(client: Client, key: String, progress: Arc<Progress>)
                 acknowledged += 1;
                 progress.acknowledged.fetch_add(1, Relaxed);
             }
-            Err(Error::UnknownOutcome { .. }) => unknown += 1,
+            Err(Error::UnknownOutcome { .. }) => {
+                unknown += 1;
+                progress.is_interrupted.store(true, Relaxed);
+            }
             Err(Error::Unavailable { .. }) => {}
             Err(other) => panic!("{other:?}"),
         }
@@ -159,11 +163,17 @@ mod slow {
         let progress = Arc::new(Progress::default());
         let put = |key: &String| tokio::spawn(put_until_stopped(client.clone(), key.clone(), progress.clone()));
         let writers: Vec<_> = keys.iter().map(put).collect();
-        for i in [0, 1, 2] {
-            progress.wait_for_more_puts().await;
-            cluster.kill(i);
-            progress.wait_for_more_puts().await;
-            cluster.restart(i).await;
+        // On a busy machine, a member may have no put in flight when it is killed.
+        for _ in 0..5 {
+            for i in [0, 1, 2] {
+                progress.wait_for_more_puts().await;
+                cluster.kill(i);
+                progress.wait_for_more_puts().await;
+                cluster.restart(i).await;
+            }
+            if progress.is_interrupted.load(Relaxed) {
+                break;
+            }
         }
         progress.stop.store(true, Relaxed);
         let mut unknown_total = 0;
