@@ -133,8 +133,11 @@ impl Group {
         if !role.is_leader {
             return None;
         }
+        let completes_majority = |reader: &pb::ReplicaTerm| {
+            self.raft.is_majority(|voter| voter == self.state.member || voter == MemberId::new(reader.member_id))
+        };
         // A leader that is unaware of being deposed must not renew leases or report their remaining TTL.
-        let index = match reader.filter(|reader| self.raft.is_majority_with(MemberId::new(reader.member_id))) {
+        let index = match reader.filter(completes_majority) {
             Some(reader) => {
                 let index = Box::pin(self.raft.read_index(Some(reader))).await.ok()?;
                 self.state.wait_readable(index, super::attempt::deadline(self.options.read_timeout)).await.ok()?;

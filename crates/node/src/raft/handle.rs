@@ -227,11 +227,6 @@ impl<H: ApplyHooks> RaftGroup<H> {
         is_majority(self.view.membership().membership().get_joint_config(), counts)
     }
 
-    /// Whether this member and `other` are a majority of the voters.
-    pub(crate) fn is_majority_with(&self, other: MemberId) -> bool {
-        self.is_majority(|id| [self.view.id, other].contains(&id))
-    }
-
     /// See [`RaftView::replica_term`].
     pub(crate) fn replica_term(&self) -> Option<pb::ReplicaTerm> {
         self.view.replica_term()
