@@ -13,8 +13,16 @@ const TICKS_PER_SECOND: f64 = 100.0;
 /// The processor's model, or its architecture if Linux names no model.
 pub fn cpu() -> Result<String> {
     let info = fs::read_to_string("/proc/cpuinfo")?;
-    let model = info.lines().find_map(|line| line.strip_prefix("model name")?.split_once(':'));
-    Ok(model.map_or(std::env::consts::ARCH, |(_, name)| name.trim()).to_owned())
+    Ok(describe_cpu(&info).unwrap_or_else(|| std::env::consts::ARCH.to_owned()))
+}
+
+/// Includes the numbers, because a virtual machine may give several generations the same name.
+fn describe_cpu(info: &str) -> Option<String> {
+    let field = |name: &str| {
+        let mut fields = info.lines().filter_map(|line| line.split_once(':'));
+        fields.find_map(|(key, value)| (key.trim() == name).then_some(value.trim()))
+    };
+    Some(format!("{} (family {}, model {})", field("model name")?, field("cpu family")?, field("model")?))
 }
 
 /// Returns after the first quiet second, or fails if none comes soon.
@@ -42,6 +50,13 @@ fn busy_ticks(stat: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn generations_with_the_same_name_are_told_apart() {
+        let info = "cpu family\t: 26\nmodel name\t: AMD EPYC\nmodel\t\t: 2\n";
+        assert_eq!(describe_cpu(info).unwrap(), "AMD EPYC (family 26, model 2)");
+        assert_eq!(describe_cpu("CPU part\t: 0xd0c\n"), None);
+    }
 
     #[test]
     fn disk_waits_and_stolen_time_count_as_busy() {
