@@ -59,6 +59,16 @@ pub const TABLES: &[Table] = &[
         ],
     },
     Table {
+        name: "tls",
+        columns: LOAD,
+        rows: &[
+            ("Put without them", "tls-txn", "plain, 10000 keys: put, 64 clients"),
+            ("Put with them", "tls-txn", "tls, 10000 keys: put, 64 clients"),
+            ("Linearizable get without them", "tls-txn", "plain, 10000 keys: get linearizable, 64 clients"),
+            ("Linearizable get with them", "tls-txn", "tls, 10000 keys: get linearizable, 64 clients"),
+        ],
+    },
+    Table {
         name: "zones",
         columns: LOAD,
         rows: &[
@@ -75,8 +85,6 @@ pub const TABLES: &[Table] = &[
         columns: LOAD,
         rows: &[
             ("Transaction of 8 puts, 64 clients", "tls-txn", "txn, 10000 keys: txn of 8 puts, 64 clients"),
-            ("Put with TLS and auth, 64 clients", "tls-txn", "tls, 10000 keys: put, 64 clients"),
-            ("Get with TLS and auth, 64 clients", "tls-txn", "tls, 10000 keys: get linearizable, 64 clients"),
             ("Events for 100 watchers, 500 puts a second", "watches", "watch, 100 watchers, 500 puts/s"),
             ("Events for 100 watchers, 16 writers", "watches", "watch, 100 watchers, 16 writers"),
             ("Put at a low rate", "low-rate", "put, 12/s"),
