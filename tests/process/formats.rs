@@ -345,7 +345,8 @@ async fn snapshot_files_and_data_directories() {
     cluster.terminate(0).await;
     let files = files_below(&cluster.data_dir(0));
     let first = env_number("QUORATE_FUZZ_SEED").unwrap_or(0);
-    for seed in first..first + env_number("QUORATE_FUZZ_ROUNDS").unwrap_or(6) {
+    // Each of these rounds starts a process, so they are a hundredth of the others.
+    for seed in first..first + env_number("QUORATE_FUZZ_ROUNDS").map_or(6, |rounds| rounds.div_ceil(100)) {
         directory_round(&mut cluster, &files, seed).await;
         let found = files_below(&cluster.data_dir(0));
         for path in found.keys().filter(|path| !files.contains_key(*path)) {
@@ -355,6 +356,22 @@ async fn snapshot_files_and_data_directories() {
             std::fs::write(path, bytes).expect("a file");
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_whose_log_has_lost_its_vote_leads_a_new_term() {
+    let Some(mut cluster) = Cluster::start(ClusterSpec::new(1)).await else { return };
+    let client = cluster.client(0);
+    client.put("key", "value").await.expect("a put");
+    let before = client.get_prefix("key").await.expect("a read").header.expect("a header").raft_term;
+    cluster.terminate(0).await;
+    // This leaves the segment's header and its preamble, which is one record without a body.
+    let segment = std::fs::File::options().write(true).open(cluster.data_dir(0).join("wal/0000000000000001.wal"));
+    segment.expect("a segment").set_len(64 + 48).expect("a shorter file");
+    cluster.restart(0);
+    let read = eventually("the member to serve", async || client.get_prefix("key").await).await;
+    assert_eq!(read.count, 1);
+    assert!(read.header.expect("a header").raft_term > before);
 }
 
 /// Mutates one file of a stopped member and starts it. The member must serve all data or exit without a panic.

@@ -360,7 +360,8 @@ impl GroupState {
             compression: if row.rest().is_empty() { Ledger::default() } else { Ledger::parse(&mut row)? },
         };
         row.end()?;
-        Some(state)
+        // A generation's keys end where those of its successor begin.
+        (state.generation.max(state.generation_next) < u32::MAX).then_some(state)
     }
 }
 
@@ -410,6 +411,14 @@ mod tests {
             membership: "m".into(),
             compression: Ledger::default(),
         }
+    }
+
+    #[test]
+    fn a_state_with_an_impossible_generation_is_rejected() {
+        let parses = |(generation, generation_next)| {
+            GroupState::parse(&GroupState { generation, generation_next, ..state() }.encode()).is_some()
+        };
+        assert_eq!([(1, 2), (u32::MAX, 2), (1, u32::MAX)].map(parses), [true, false, false]);
     }
 
     /// Stored rows must stay readable, so changing these bytes requires a new [`Format`].

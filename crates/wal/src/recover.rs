@@ -167,6 +167,7 @@ fn replay_skipping_corrupt<'a>(
                     return Err(corruption);
                 }
                 read.replay.check(shared, sequences[0])?;
+                read.replay.check_floor(&read.segment)?;
                 return Ok((&sequences[..first], read));
             }
             Err(error) => error,
@@ -432,6 +433,21 @@ impl Replay {
                     format!("group {group}: purged up to entry {purged}, but the first entry is {}", state.first_index);
                 return Err(WalError::corrupt(&shared.segment_path(oldest), SEGMENT_HEADER_BYTES, problem));
             }
+        }
+        Ok(())
+    }
+
+    /// Checks that the segments below the floor can be freed. `last` repeats the floor, or has raised it.
+    fn check_floor(&self, last: &Segment) -> Result<(), WalError> {
+        let first_entries = self.groups.values().filter_map(|state| state.entries.front());
+        let sequences = first_entries.filter_map(|entry| match entry.location {
+            Location::Durable(position) => Some(position.sequence),
+            Location::Queued(_) => None,
+        });
+        let needed = sequences.min().unwrap_or(last.sequence);
+        if needed < self.floor {
+            let problem = format!("the log begins at segment {:016x}, but segment {needed:016x} is in use", self.floor);
+            return Err(WalError::corrupt(&last.path, SEGMENT_HEADER_BYTES, problem));
         }
         Ok(())
     }

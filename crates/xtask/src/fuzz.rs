@@ -5,7 +5,7 @@ use anyhow::{Result, bail};
 use crate::cargo::cargo;
 use crate::step::exec;
 
-/// Rounds per format. The whole run takes a few minutes.
+/// Rounds per format. Data directories get a hundredth of them.
 const DEFAULT_ROUNDS: u64 = 50_000;
 
 /// Runs the `formats::` tests with the rounds and first seed given in `args`.

@@ -2,6 +2,7 @@
 
 use super::{DIR, all, append, entry, open, options, run, segment_path, settle, vote};
 use crate::fault::FaultDisk;
+use crate::format::{Kind, Record, SEGMENT_HEADER_BYTES, SegmentHeader, encode_record};
 use crate::{Disk, FORMAT_VERSION, GroupLog, LogEntry, LogState, WalError, WalOptions};
 use std::assert_matches;
 use std::path::Path;
@@ -65,6 +66,26 @@ fn any_flipped_bit_in_a_closed_log_is_found_or_harmless() {
             }
         }
         assert!(found > 3000 && harmless > 100, "found {found}, harmless {harmless}");
+    });
+}
+
+#[test]
+fn a_floor_above_a_live_entry_is_corruption_and_frees_nothing() {
+    run(async {
+        let (disk, _) = closed_log().await;
+        let files = disk.files();
+        let last = (1..).take_while(|sequence| files.contains(&segment_path(*sequence))).last().unwrap();
+        let path = segment_path(last);
+        let nonce = SegmentHeader::decode(&path, &disk.content(&path)[..SEGMENT_HEADER_BYTES as usize]).unwrap().nonce;
+        // The preamble begins with the floor.
+        let floor = Record { group: 0, kind: Kind::Floor, term: 0, index: last, body: &[] };
+        let mut bytes = Vec::new();
+        encode_record(&mut bytes, nonce, SEGMENT_HEADER_BYTES as u32, &floor);
+        disk.overwrite(&path, SEGMENT_HEADER_BYTES as usize, &bytes);
+
+        let error = open_error(&disk).await.to_string();
+        assert!(error.contains("segment 0000000000000001 is in use"), "{error}");
+        assert_eq!(disk.files(), files);
     });
 }
 
