@@ -107,6 +107,13 @@ pub(crate) fn recover(shared: &Shared, sequences: &[u64]) -> Result<LogEnd, WalE
     };
     let (skipped, read) = replay_skipping_corrupt(shared, sequences, Scope::WholeLog)?;
     let Replayed { replay, mut segments, segment, header, end } = read;
+    let written: BTreeMap<_, _> =
+        replay.groups.iter().map(|(&id, state)| (id, WrittenState::recovered(state))).collect();
+    let oldest = written.values().filter_map(WrittenState::oldest_segment).min().unwrap_or(last_sequence);
+    if oldest < replay.floor {
+        let problem = format!("the log begins at segment {:016x}, but segment {oldest:016x} is in use", replay.floor);
+        return Err(WalError::corrupt(&segment.path, SEGMENT_HEADER_BYTES, problem));
+    }
     repair_tail(shared, &segment, &end)?;
 
     let file_bytes = file_len(&segment.path, &*segment.file)?;
@@ -122,7 +129,6 @@ pub(crate) fn recover(shared: &Shared, sequences: &[u64]) -> Result<LogEnd, WalE
     let needed = segments.split_off(&replay.floor);
     shared.pool.free(segments.into_values());
     *shared.segments.lock() = needed;
-    let written = replay.groups.iter().map(|(&id, state)| (id, WrittenState::recovered(state))).collect();
     for (id, state) in replay.groups {
         *shared.group(id).state.lock() = state;
     }
@@ -167,7 +173,6 @@ fn replay_skipping_corrupt<'a>(
                     return Err(corruption);
                 }
                 read.replay.check(shared, sequences[0])?;
-                read.replay.check_floor(&read.segment)?;
                 return Ok((&sequences[..first], read));
             }
             Err(error) => error,
@@ -433,21 +438,6 @@ impl Replay {
                     format!("group {group}: purged up to entry {purged}, but the first entry is {}", state.first_index);
                 return Err(WalError::corrupt(&shared.segment_path(oldest), SEGMENT_HEADER_BYTES, problem));
             }
-        }
-        Ok(())
-    }
-
-    /// Checks that the segments below the floor can be freed. `last` repeats the floor, or has raised it.
-    fn check_floor(&self, last: &Segment) -> Result<(), WalError> {
-        let first_entries = self.groups.values().filter_map(|state| state.entries.front());
-        let sequences = first_entries.filter_map(|entry| match entry.location {
-            Location::Durable(position) => Some(position.sequence),
-            Location::Queued(_) => None,
-        });
-        let needed = sequences.min().unwrap_or(last.sequence);
-        if needed < self.floor {
-            let problem = format!("the log begins at segment {:016x}, but segment {needed:016x} is in use", self.floor);
-            return Err(WalError::corrupt(&last.path, SEGMENT_HEADER_BYTES, problem));
         }
         Ok(())
     }

@@ -9,8 +9,6 @@ use crate::data_dir::storage::open_store_with_retry;
 use crate::data_dir::text_file::write_text;
 use crate::env::{Env, blocking};
 use crate::integrity::rebuild::{self, SUSPECT_FILE};
-use crate::raft;
-use quorate_core::Term;
 use quorate_storage::{StorageError, Store};
 use quorate_wal::GroupLog;
 use std::sync::Arc;
@@ -48,13 +46,7 @@ pub(crate) async fn align_log(config: &Config, env: &dyn Env, log: &GroupLog, st
         tracing::info!(index = durable.index, "the state is ahead of the log; the log now continues after it");
         Ok(())
     };
-    let applied = store.applied();
-    rebuild::align_log(log, applied, make_durable).await?;
-    // A log that was cut short may have lost its vote too, and the member would lead the state's term a second time.
-    if applied.term > 0 {
-        raft::raise_term(log, Term::new(applied.term)).await?;
-    }
-    Ok(())
+    rebuild::align_log(log, store.applied(), make_durable).await
 }
 
 /// Opens the engine in `config.data_dir`. If the keyspace has other replicas, checks all pages of an engine that is

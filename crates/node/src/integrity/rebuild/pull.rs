@@ -19,7 +19,7 @@ use crate::timeline::relation::is_contained;
 use crate::trash::Trash;
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
-use quorate_core::{Alarm, AlarmKind, MemberId, Term};
+use quorate_core::{Alarm, AlarmKind, MemberId};
 use quorate_endpoint::Backoff;
 use quorate_proto::fleet_v1::Empty;
 use quorate_proto::fleet_v1::request::Kind;
@@ -155,9 +155,6 @@ pub(crate) async fn pull(
     env.finish_replacement(config.engine, &config.data_dir).map_err(|error| replacement_error(config, error))?;
     // The replacement engine is already durable.
     align_log(&log, applied, || Ok(())).await?;
-    if is_rolled_back {
-        raft::raise_term(&log, Term::new(applied.term)).await?;
-    }
     // Clear the marker last, so that a crash before this point restarts the rebuild.
     RebuildMarker { due: None, peer_urls: Vec::new(), ..marker }.write(&config.data_dir, env.as_ref())?;
     tracing::info!(index = applied.index, "this member has rebuilt its state from the others");
@@ -273,8 +270,11 @@ pub(crate) fn gap_before_log(log: &GroupLog, store: &quorate_storage::Store) -> 
 }
 
 /// Aligns the log with the state, as after installing a snapshot. Discards only entries that the state includes or that
-/// conflict with it, and so were never committed. Keeps the vote. Calls `make_durable` before discarding anything,
-/// because the engine then holds the only copy.
+/// conflict with it, and so were never committed. Calls `make_durable` before discarding anything, because the engine
+/// then holds the only copy.
+///
+/// Keeps the vote, unless it is of an earlier term than the state. A log that was cut short or rolled back may have lost
+/// its last vote, and the member would lead that term a second time.
 ///
 /// # Errors
 /// Those of `make_durable`, and of the log.
@@ -286,11 +286,14 @@ pub(crate) async fn align_log(
     let Some(last) = raft::last_of(applied) else { return Ok(()) };
     let state = log.state();
     let starts_after = state.purged.is_some_and(|(_, purged)| last.index <= purged);
-    if starts_after || log.term_at(last.index) == Some(last.term.get()) {
-        return Ok(());
+    if !starts_after && log.term_at(last.index) != Some(last.term.get()) {
+        make_durable()?;
+        raft::reset_log_after(log, last).await?;
     }
-    make_durable()?;
-    Ok(raft::reset_log_after(log, last).await?)
+    if last.term.get() > 0 {
+        raft::raise_term(log, last.term).await?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -298,6 +301,7 @@ mod tests {
     use super::*;
     use crate::raft::LogId;
     use bytes::Bytes;
+    use quorate_core::Term;
     use quorate_wal::{Completion, WalError};
     use quorate_wal::{LogEntry, OsDisk, WalOptions};
     use std::path::Path;
@@ -315,16 +319,10 @@ mod tests {
         Log { log: wal.group(0), wal, writer: tokio::spawn(writer.run()) }
     }
 
-    async fn wait(call: impl FnOnce(Completion)) {
-        let (done, durable) = tokio::sync::oneshot::channel();
-        call(Completion::new(move |outcome| drop(done.send(outcome))));
-        durable.await.unwrap().unwrap();
-    }
-
-    /// A log with a vote, and entries 5 to 10: up to 7 of term 1, then of term 2.
+    /// A log with a vote of term 4, and entries 5 to 10: up to 7 of term 1, then of term 2.
     async fn filled(dir: &Path) -> Log {
         let log = open(dir);
-        wait(|done| log.log.save_vote(Bytes::from_static(b"a vote"), done).unwrap()).await;
+        raft::raise_term(&log.log, Term::new(4)).await.unwrap();
         log.log.purge(1, 4).unwrap();
         let entry = |index| LogEntry { term: if index <= 7 { 1 } else { 2 }, index, body: Bytes::from_static(b"x") };
         let (done, durable) = tokio::sync::oneshot::channel();
@@ -358,6 +356,7 @@ mod tests {
         for ((term, index), purged, last) in cases {
             let dir = tempfile::tempdir().unwrap();
             let Log { log, wal, writer } = filled(dir.path()).await;
+            let vote = log.state().vote.unwrap();
             let mut made_durable = false;
             let make_durable = || {
                 made_durable = true;
@@ -373,7 +372,7 @@ mod tests {
             wal.close();
             writer.await.unwrap();
             let state = open(dir.path()).log.state();
-            assert_eq!(state.vote, Some(Bytes::from_static(b"a vote")));
+            assert_eq!(state.vote, Some(vote));
             assert_eq!((state.purged, state.last.or(state.purged)), (Some(purged), Some(last)), "state {term}.{index}");
         }
     }
