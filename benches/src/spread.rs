@@ -1,6 +1,6 @@
 //! Measures puts that are spread over many keyspaces, at a steady rate and beyond what the cluster can carry.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::Result;
@@ -110,7 +110,7 @@ async fn offer(
     let mut calls = std::pin::pin!(calls.buffer_unordered(calls_max));
     let mut accepted = Histogram::new(2)?;
     let mut rejected = Histogram::new(2)?;
-    let mut failed = 0;
+    let mut errors = BTreeMap::<_, u64>::new();
     let mut terms = BTreeSet::new();
     let mut in_time = 0_u32;
     while let Some((position, due, response)) = calls.next().await {
@@ -122,9 +122,13 @@ async fn offer(
                 terms.insert((position, response.into_inner().header.unwrap_or_default().raft_term));
             }
             Err(status) if status.code() == Code::ResourceExhausted => rejected += millis,
-            Err(_) => failed += 1,
+            Err(status) => *errors.entry(status.message().to_owned()).or_default() += 1,
         }
     }
     let cpu = fleet.cluster.cpu_time()?.since(before);
+    for (error, count) in &errors {
+        eprintln!("{count} puts failed: {error}");
+    }
+    let failed = errors.values().sum();
     Ok(Outcome { per_second: f64::from(in_time) / length.as_secs_f64(), accepted, rejected, failed, cpu, terms })
 }
