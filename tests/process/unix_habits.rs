@@ -134,6 +134,40 @@ fn a_mirror_stops_when_either_side_is_replaced() {
     }
 }
 
+#[test]
+fn a_mirror_does_not_copy_keys_onto_themselves() {
+    let Some(mut home) = with_member() else { return };
+    home.run("quorate put a/held 1 --ttl 1h");
+    let before = home.run("quorate get a/held -w json; quorate lease list");
+    for flags in ["", "--prefix a/ --prune", "--prefix a/ --dest-prefix a/copy/"] {
+        home.fails(&format!("quorate make-mirror 127.0.0.1:2379 {flags}"), "the source's own keyspace");
+    }
+    assert_eq!(home.run("quorate get a/held -w json; quorate lease list"), before);
+
+    home.start("quorate grpc-proxy start --endpoints 127.0.0.1:2379 --listen-addr 127.0.0.1:23790 --namespace ns/ >proxy 2>&1 &");
+    home.wait_for("quorate --endpoints 127.0.0.1:23790 endpoint health", &["is healthy"]);
+    home.start("quorate make-mirror 127.0.0.1:23790 --prefix a/ >mirror 2>&1 &");
+    home.wait_for("quorate get --prefix ns/", &["ns/a/held"]);
+}
+
+#[test]
+fn a_mirror_copies_between_two_clusters_with_one_id() {
+    let Some(mut home) = Home::new() else { return };
+    let ids = [1, 2].map(|host| {
+        let url = format!("http://127.0.0.{host}");
+        home.start(&format!(
+            "quorate server --data-dir data{host} --listen-client-urls {url}:2379 --advertise-client-urls {url}:2379 \
+             --listen-peer-urls {url}:2380 --initial-advertise-peer-urls http://127.0.0.9:2380 >log{host} 2>&1 &"
+        ));
+        home.wait_for(&format!("quorate --endpoints {url}:2379 endpoint health"), &["is healthy"]);
+        home.run(&format!("quorate --endpoints {url}:2379 put a/1 same -w fields | grep ClusterID"))
+    });
+    assert_eq!(ids[0], ids[1]);
+    home.run("quorate put a/2 new");
+    home.start("quorate make-mirror 127.0.0.2:2379 --prefix a/ --prune >mirror 2>&1 &");
+    home.wait_for("quorate --endpoints 127.0.0.2:2379 get a/2", &["new"]);
+}
+
 #[cfg(target_os = "linux")]
 #[test]
 fn ctrl_c_at_a_password_prompt_leaves_the_echo_on() {

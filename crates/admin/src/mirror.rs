@@ -1,7 +1,7 @@
 //! Copies keys to another cluster, then streams their changes as one transaction per revision.
 //!
 //! Revisions, leases and users are not kept; [`migrate`](crate::migrate) keeps them. Within one keyspace, the
-//! destination must lie outside the prefix, or each copy is copied again without end.
+//! destination must lie outside the prefix.
 //!
 //! ```no_run
 //! use quorate_admin::mirror::Mirroring;
@@ -29,8 +29,8 @@ use quorate_endpoint::Backoff;
 use quorate_proto::Span;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{
-    DeleteRangeRequest, MemberListRequest, PutRequest, RangeRequest, RangeResponse, RequestOp, ResponseHeader,
-    TxnRequest,
+    DeleteRangeRequest, LeaseGrantRequest, MemberListRequest, PutRequest, RangeRequest, RangeResponse, RequestOp,
+    ResponseHeader, TxnRequest,
 };
 
 use crate::report::{Reporter, Silent};
@@ -45,6 +45,9 @@ const TXN_BYTES_MAX: usize = 1535 << 10;
 /// After a longer pause, the destination's cluster ID is checked before the next write.
 const RECHECK_AFTER: Duration = Duration::from_millis(50);
 
+/// The TTL of the lease that tells two clusters apart. It outlasts an election.
+const PROBE_LEASE_SECONDS: i64 = 60;
+
 /// Why mirroring stopped.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -58,6 +61,9 @@ pub enum Error {
     /// The watch of the source ended without a reason.
     #[error("the watch has ended")]
     WatchEnded,
+    /// Each copy would be copied again without end.
+    #[error("the destination is the source's own keyspace; give another, or a destination prefix outside the prefix")]
+    Loop,
     /// Pruning would delete keys of the source.
     #[error("cannot prune: the source and the destination are one keyspace, and one prefix contains the other")]
     Overlap,
@@ -174,7 +180,8 @@ impl Mirroring {
     /// Mirrors until the future is dropped. Once both clusters have responded, it waits out their outages.
     ///
     /// # Errors
-    /// A cluster is unavailable at the start, a request is rejected, the watch fails, or either side is replaced.
+    /// A cluster is unavailable at the start, a request is rejected, the watch fails, or either side is replaced. The
+    /// mirror would change the keys that it copies.
     pub async fn run(&self) -> Result<!, Error> {
         [&self.from, &self.to].iter().for_each(|side| side.cluster_id.store(0, Relaxed));
         self.check_clusters().await?;
@@ -214,7 +221,7 @@ impl Mirroring {
     async fn check_clusters(&self) -> Result<(), Error> {
         let probe = |prefix: &Bytes| {
             let (key, range_end) = Span::Prefix.bounds(prefix.clone());
-            RangeRequest { key, range_end, count_only: true, ..Default::default() }
+            RangeRequest { key, range_end, limit: 1, keys_only: true, ..Default::default() }
         };
         let source = self.from.client.kv().range(probe(&self.prefix)).await?;
         self.from.check(source.header)?;
@@ -225,27 +232,41 @@ impl Mirroring {
             response => response?,
         };
         self.to.check(destination.header)?;
-        let is_one_keyspace =
-            source.header.map(|header| header.cluster_id) == destination.header.map(|header| header.cluster_id);
-        let are_nested =
-            *target != self.prefix && (target.starts_with(&self.prefix) || self.prefix.starts_with(target));
-        if self.prunes && is_one_keyspace && are_nested {
+        let (from, to) = (source.header.unwrap_or_default(), destination.header.unwrap_or_default());
+        let is_inside = target.starts_with(&self.prefix);
+        let overlaps = (is_inside || self.prefix.starts_with(target))
+            && from.cluster_id == to.cluster_id
+            && self.share_leases().await?;
+        if overlaps && is_inside {
+            // Through a proxy with a namespace, the same names are other keys.
+            let own = self.from.client.kv().range(RangeRequest { revision: to.revision, ..probe(target) }).await?;
+            if own.kvs == destination.kvs {
+                return Err(Error::Loop);
+            }
+        }
+        let are_nested = overlaps && *target != self.prefix;
+        if self.prunes && are_nested {
             return Err(Error::Overlap);
         }
         if self.prunes && source.count == 0 && destination.count > 0 {
             return Err(Error::EmptySource);
         }
-        // Not an error, because two clusters with the default settings have the same ID.
-        if is_one_keyspace && target.starts_with(&self.prefix) {
-            self.reporter
-                .warning("both sides have the same cluster ID; if they are one keyspace, the copying never ends");
-        }
-        let has_own_keys = destination.count > 0 && !(is_one_keyspace && are_nested);
+        let has_own_keys = destination.count > 0 && !are_nested;
         if has_own_keys && !self.prunes && self.start_revision <= 0 {
             self.reporter
                 .warning("the destination already has keys; without --prune, it keeps any that the source lacks");
         }
         Ok(())
+    }
+
+    /// Whether both sides are one keyspace. Equal cluster IDs do not prove it, because two clusters with the default
+    /// settings have the same one.
+    async fn share_leases(&self) -> Result<bool, Error> {
+        let id = rand::random_range(1..i64::MAX);
+        self.to.client.lease().lease_grant(LeaseGrantRequest { id, ttl: PROBE_LEASE_SECONDS }).await?;
+        let in_source = self.from.client.lease_time_to_live(id).await?;
+        self.to.client.lease_revoke(id).await?;
+        Ok(in_source.is_some())
     }
 
     /// Repeats a request for as long as its cluster is unavailable.
