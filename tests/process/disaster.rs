@@ -260,6 +260,14 @@ mod slow {
 
         cluster.kill9(lost);
         std::fs::remove_dir_all(cluster.data_dir(lost)).expect("remove the data directory");
+        for (name, urls, problem) in [
+            (&name, "--peer-urls=127.0.0.1:1", "--peer-urls: 127.0.0.1:1"),
+            (&format!("m{other}"), &peer_urls, "is named"),
+        ] {
+            let (_, output) = quorate.run_failing(&["--endpoints", &endpoints, "member", "replace", &id, name, urls]);
+            assert!(output.contains(problem), "{output}");
+            assert_eq!(member_count(&client).await, 3);
+        }
         let load = {
             let client = cluster.client(other);
             tokio::spawn(async move {

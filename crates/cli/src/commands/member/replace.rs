@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 
 use clap::Args;
 use quorate_client::Client;
+use quorate_endpoint::normalize_advertised;
 use quorate_proto::etcdserverpb::{Member, MemberAddRequest, MemberListRequest};
 use quorate_proto::quorate_v1::ClusterHealthRequest;
 use quorate_proto::quorum::{Loss, Vote, Votes};
@@ -53,8 +54,8 @@ struct Plan {
 
 /// Plans the replacement, or explains why it is unsafe. `responsive` holds the IDs of the members that respond.
 fn plan(members: &[Member], responsive: &BTreeSet<u64>, failed: u64, urls: &[String]) -> Result<Plan, String> {
-    let same_urls = |member: &&Member| member.peer_urls.iter().collect::<BTreeSet<_>>() == urls.iter().collect();
-    let new = members.iter().filter(|member| member.id != failed).find(same_urls);
+    let shares_url = |member: &&Member| member.peer_urls.iter().any(|url| urls.contains(url));
+    let new = members.iter().filter(|member| member.id != failed).find(shares_url);
     if let Some(new) = new.filter(|new| !new.name.is_empty()) {
         return Err(format!(
             "{} is the address of member {:x} ({}), which has been started: if it is the replacement, finish with \
@@ -63,6 +64,9 @@ fn plan(members: &[Member], responsive: &BTreeSet<u64>, failed: u64, urls: &[Str
             new.id,
             new.name
         ));
+    }
+    if let Some(new) = new.filter(|new| new.peer_urls.iter().collect::<BTreeSet<_>>() != urls.iter().collect()) {
+        return Err(format!("member {:x} has only some of these --peer-urls: give all of its own, or none", new.id));
     }
     let Some(member) = members.iter().find(|member| member.id == failed) else {
         return match new {
@@ -108,6 +112,10 @@ impl ReplaceArgs {
     pub async fn run(self, context: &Context) -> Result<(), CliError> {
         let failed = resolve_failed(self.id.as_deref(), context).await?;
         let urls = split_urls(&self.peer_urls)?;
+        // The cluster would reject these only after the removal.
+        for url in &urls {
+            normalize_advertised(url).map_err(|error| CliError::usage(format!("--peer-urls: {url}: {error}")))?;
+        }
         let client = context.client().await?;
         let responsive = responsive_members(&client).await?;
         // Serializable, because there may be no quorum. The leader validates each change again.
@@ -115,6 +123,15 @@ impl ReplaceArgs {
         let plan = plan(&members, &responsive, failed, &urls).map_err(CliError::failed)?;
         let name = self.name.or(plan.name);
         let name = name.ok_or_else(|| CliError::usage("the failed member's name is unknown: specify NAME"))?;
+        if let Some(other) = members.iter().find(|member| member.id != failed && member.name == name) {
+            return Err(CliError::failed(format!("member {:x} is named {name}: choose another NAME", other.id)));
+        }
+        if !plan.steps.contains(&Step::Remove) {
+            eprintln!(
+                "Warning: member {failed:x} is not in the cluster, so none is removed. Unless an earlier run has \
+                 removed it, check the ID, and undo this with `quorate member remove`"
+            );
+        }
         for step in plan.steps {
             match step {
                 Step::Add => {
@@ -183,7 +200,8 @@ mod tests {
 
     fn decide(members: &[Member], responsive: &[u64], urls: &str) -> Result<Vec<Step>, String> {
         let responsive = responsive.iter().copied().collect();
-        plan(members, &responsive, 3, &[urls.to_owned()]).map(|plan| plan.steps)
+        let urls: Vec<_> = urls.split(',').map(str::to_owned).collect();
+        plan(members, &responsive, 3, &urls).map(|plan| plan.steps)
     }
 
     #[test]
@@ -213,6 +231,9 @@ mod tests {
                 .starts_with("quorum lost: only 1 of 3 voters are responding, and a membership change needs 2")
         );
         assert!(rejection(&three, &[1, 2], "http://2:1").contains("is the address of member 2 (b)"));
+        assert!(rejection(&three, &[1, 2], "http://4:1,http://2:1").contains("is the address of member 2 (b)"));
+        let added = [three.to_vec(), vec![member(4, "")]].concat();
+        assert!(rejection(&added, &[1, 2], "http://4:1,http://5:1").starts_with("member 4 has only some"));
         let mistyped = [member(1, "a"), member(2, "b"), member(5, "e")];
         assert!(rejection(&mistyped, &[1, 2], "http://4:1").starts_with("member 3 does not exist"));
         let with_learner = [member(1, "a"), Member { is_learner: true, ..member(5, "e") }];
