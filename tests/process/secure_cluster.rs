@@ -122,6 +122,28 @@ fn the_administrators_certificate_is_renewed_after_another_has_taken_its_name() 
 }
 
 #[test]
+fn a_member_can_be_added_with_the_size_of_a_scaled_down_cluster() {
+    let Some(home) = Home::new() else { return };
+    home.run("quorate init --hosts db1,db2,db3,db4,db5 --backup-url none");
+    assert!(home.run("quorate init --add db6 --cluster-size 3 2>&1").contains("demotes no voter"));
+    home.run("quorate init --add db7; grep -x 'cluster-size: 3' cluster/members/db7/quorate.yaml");
+}
+
+#[test]
+fn the_page_replaces_a_members_key() {
+    let Some(home) = Home::new() else { return };
+    home.run("quorate init --hosts db1 --backup-url none");
+    let key = || home.run("cat cluster/members/db1/member.key");
+    let before = key();
+    home.run(&recipe("replace-member-key"));
+    assert_ne!(key(), before);
+    let listed: Vec<Value> = serde_json::from_str(&home.run("quorate cert list --dir cluster/pki -w json")).unwrap();
+    let member = listed.iter().find(|certificate| certificate["name"] == "member-db1").unwrap();
+    assert_eq!([&member["common_name"], &member["status"]], ["member", "valid"]);
+    home.run("quorate config check cluster/members/db1/quorate.yaml");
+}
+
+#[test]
 fn bad_input_writes_nothing() {
     let Some(home) = Home::new() else { return };
     home.run("echo 'AWS_REGION eu' > bad.env; echo 'AWS_REGION=eu # why' > comment.env");

@@ -122,12 +122,12 @@ impl InitArgs {
         plan.hosts.extend(added.iter().cloned());
         let old_size = plan.cluster_size;
         plan.cluster_size = self.cluster_size.map_or(old_size, usize::from);
-        if plan.cluster_size < old_size {
-            return Err(CliError::usage(format!("the cluster has {old_size} voters; use `quorate member scale-down`")));
-        }
         plan.check().map_err(CliError::usage)?;
         added.iter().try_for_each(|member| layout.add_member(&plan, member, true))?;
         layout.commit(&plan)?;
+        if plan.cluster_size < old_size {
+            eprintln!("Warning: a lower --cluster-size demotes no voter; `quorate member scale-down` does");
+        }
         print_line(format_args!(
             "Updated {}. Members: {}, voters: {}.\n\n{}\n\nThen copy {} to Prometheus again, and update your \
              context:\n  quorate context add {} --from {} --replace",
