@@ -94,6 +94,27 @@ mod slow {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
+    async fn a_restore_does_not_take_the_empty_cluster_that_recovered_a_lost_one() {
+        let Some(archive) = Archive::new() else { return };
+        let mut cluster = archive.start_encrypted(1).await;
+        archive.write_all(&cluster, &["default"], "first").await;
+        let first = archive.timelines()[0]["id"].clone();
+        lose_all_volumes(&mut cluster).await;
+        let has_window = |timeline: &Value| timeline["id"] != first && timeline["windows"][0].is_object();
+        let empty = eventually("its base", async || archive.timelines().into_iter().find(has_window)).await;
+        archive.recover(&cluster, &["--yes", "--from", &archive.url()], true, "Keyspace default recovered");
+        archive.write_all(&cluster, &["default"], "second").await;
+
+        let (id, time) = (empty["id"].as_str().unwrap(), empty["windows"][0]["end"]["time"].as_str().unwrap());
+        let key = archive.key_flag();
+        let report = archive.restore_report(&[&key]);
+        assert!(!report.contains(id), "{report}");
+        let error = archive.rejected_restore(&[&key, "--to-time", time]);
+        assert!(error.contains("the cluster was empty"), "{error}");
+        archive.restore_report(&[&key, "--to-time", time, "--timeline", id]);
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
     async fn a_snapshot_of_an_empty_replacement_fails_without_a_command_timeout() {
         let Some(archive) = Archive::new() else { return };
         let mut cluster = archive.start_encrypted(1).await;

@@ -8,7 +8,7 @@ use super::target::Target;
 use crate::Location;
 use crate::catalog::{Catalog, Span, Stored};
 use crate::error::{BackupError, Result};
-use crate::format::{Base, TimelineId};
+use crate::format::{Base, Cause, TimelineId};
 use crate::times;
 use quorate_core::Revision;
 use quorate_crypto::Keyring;
@@ -40,12 +40,21 @@ impl Plan {
     ) -> Result<Self> {
         let (catalog, span) = choose(catalogs, target)
             .map_err(|reason| BackupError::Target(format!("{target} {reason}:{}", describe_timelines(catalogs))))?;
+        let is_stand_in = |catalog: &Catalog| is_stand_in(catalogs, keyspaces, catalog);
+        if is_stand_in(catalog) {
+            return Err(BackupError::Target(format!(
+                "the cluster was empty at {target}, as after the loss of its volumes; choose another point, or that \
+                 timeline with --timeline:{}",
+                describe_timelines(catalogs)
+            )));
+        }
         check_clock(&span, target)?;
         let is_last = span.end_index >= catalog.end_index();
         let end = if is_last { Target::Latest } else { Target::Time(Window::new(&span).end.time) };
         let earlier = catalogs.iter().zip(keyspaces).rev().filter(|(other, _)| catalog.succeeds(other));
         // Uploads that continue briefly after an archive was deleted leave a timeline with nothing to restore.
         let earlier = earlier.filter(|(other, keyspaces)| !other.bases.is_empty() || !keyspaces.known.is_empty());
+        let earlier = earlier.filter(|(other, _)| !is_stand_in(other));
         let earlier = earlier.map(|(_, keyspaces)| keyspaces.clone()).collect();
         let keyspaces = keyspaces.iter().find(|it| it.timeline == catalog.home.timeline()).cloned();
         let ends_early = keyspaces.as_ref().and_then(|keyspaces| keyspaces.early_end(&span, target));
@@ -110,6 +119,19 @@ impl Plan {
     ) -> Result<Restored> {
         Ok(self.restore_cluster(config, keyring, revision_bump, env, progress).await?.member)
     }
+}
+
+/// Whether a timeline is that of members which formed an empty cluster, only to recover a retired one's data.
+fn is_stand_in(catalogs: &[Catalog], keyspaces: &[Arc<Keyspaces>], catalog: &Catalog) -> bool {
+    let has_keyspaces =
+        keyspaces.iter().any(|named| named.timeline == catalog.home.timeline() && !named.known.is_empty());
+    let has_writes = catalog.spans().iter().any(|span| span.end_revision > Revision::new(1));
+    let began = |catalog: &Catalog, cause| catalog.origin.is_some_and(|origin| origin.cause == cause);
+    began(catalog, Cause::Created)
+        && !has_keyspaces
+        && !has_writes
+        && catalogs.iter().any(|later| began(later, Cause::Recovered) && later.succeeds(catalog))
+        && catalogs.iter().any(|other| other.is_retired)
 }
 
 /// Fails if it is not known which writes came before the target.
