@@ -67,8 +67,19 @@ impl Evaluator<'_> {
             Liveness::Up => {
                 self.errors(member);
                 self.lag(member);
+                self.address(member);
             }
         }
+    }
+
+    /// Only a note, because a flag that is out of date is harmless. Open connections hide a wrong stored URL, though.
+    fn address(&mut self, member: &MemberObservation) {
+        let is_reported = member.is_cut_off || self.observation.quorum_error.is_some();
+        let Some(moved) = describe_move(member).filter(|_| !is_reported) else { return };
+        let remedy = "After their next restart, members dial the stored URLs. If those are wrong, run `quorate member \
+                      update ID --peer-urls URLS`. Otherwise correct --initial-advertise-peer-urls";
+        let message = format!("member {} {moved}", member.label());
+        self.add(Severity::Ok, Cause::MemberMoved, message, remedy).member = Some(member.label());
     }
 
     fn errors(&mut self, member: &MemberObservation) {

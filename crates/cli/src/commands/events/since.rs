@@ -20,11 +20,11 @@ pub(crate) struct Since {
 
 impl Since {
     /// Empty if the server does not answer, or keeps no events. The status is of use without them.
-    pub async fn fetch(client: &Client) -> Self {
+    pub async fn fetch(client: &Client, is_healthy: bool) -> Self {
         let mut request = EventsRequest::default();
         request.limit = super::EVENTS_DEFAULT;
         let Ok(response) = client.recent().events(request).await else { return Self::default() };
-        Self { events: select(response.events, response.now_millis), now_millis: response.now_millis }
+        Self { events: select(response.events, response.now_millis, is_healthy), now_millis: response.now_millis }
     }
 
     /// One for each event, and a hint.
@@ -45,9 +45,10 @@ impl Since {
 }
 
 /// The starts of the ongoing problems, critical ones first. Without any, the end of the last problem if that is recent.
-fn select(story: Vec<ClusterEvent>, now_millis: u64) -> Vec<ClusterEvent> {
+/// Beside a problem that has no event, that end would read as its cause, so only a healthy cluster gets it.
+fn select(story: Vec<ClusterEvent>, now_millis: u64, is_healthy: bool) -> Vec<ClusterEvent> {
     let (mut ongoing, past): (Vec<_>, Vec<_>) = story.into_iter().partition(|event| event.is_ongoing);
-    if ongoing.is_empty() {
+    if ongoing.is_empty() && is_healthy {
         let last_end = past.into_iter().rfind(|event| event.severity == "resolved");
         return last_end.filter(|end| now_millis.saturating_sub(end.time_millis) < RECENT_MILLIS).into_iter().collect();
     }
@@ -62,7 +63,7 @@ mod tests {
 
     #[test]
     fn ongoing_problems_come_before_a_recent_recovery() {
-        let selected = |events: &[(&str, bool)], now_millis| -> Vec<u64> {
+        let selected = |events: &[(&str, bool)], now_millis, is_healthy| -> Vec<u64> {
             let story = (0..).zip(events).map(|(time_millis, (severity, is_ongoing))| {
                 let mut event = ClusterEvent::default();
                 event.time_millis = time_millis;
@@ -70,11 +71,12 @@ mod tests {
                 event.is_ongoing = *is_ongoing;
                 event
             });
-            select(story.collect(), now_millis).iter().map(|event| event.time_millis).collect()
+            select(story.collect(), now_millis, is_healthy).iter().map(|event| event.time_millis).collect()
         };
-        assert_eq!(selected(&[("warning", true), ("resolved", false), ("critical", true)], 9), [2, 0]);
+        assert_eq!(selected(&[("warning", true), ("resolved", false), ("critical", true)], 9, false), [2, 0]);
         let recovered = [("warning", false), ("resolved", false), ("info", false)];
-        assert_eq!(selected(&recovered, 9), [1]);
-        assert!(selected(&recovered, RECENT_MILLIS + 1).is_empty());
+        assert_eq!(selected(&recovered, 9, true), [1]);
+        assert!(selected(&recovered, 9, false).is_empty());
+        assert!(selected(&recovered, RECENT_MILLIS + 1, true).is_empty());
     }
 }

@@ -128,7 +128,10 @@ impl Status {
     }
 
     async fn with_since(self, client: &Client) -> Self {
-        if self.observation.members.is_empty() { self } else { Self { since: Since::fetch(client).await, ..self } }
+        if self.observation.members.is_empty() {
+            return self;
+        }
+        Self { since: Since::fetch(client, self.assessment.severity == Severity::Ok).await, ..self }
     }
 
     /// Whether every keyspace has a quorum, every member responds, and no promotion is pending.

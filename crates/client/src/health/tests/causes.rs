@@ -11,6 +11,15 @@ fn change_address(observation: &mut Observation) {
 }
 
 #[test]
+fn a_wrong_address_is_noted_before_it_cuts_a_member_off() {
+    let mut observation = healthy();
+    change_address(&mut observation);
+    let findings = evaluate(&observation, &Thresholds::default()).findings;
+    let found: Vec<_> = findings.iter().map(|finding| (finding.severity, finding.cause)).collect();
+    assert_eq!(found, [(Severity::Ok, Cause::MemberMoved)]);
+}
+
+#[test]
 fn one_fault_gives_one_finding_with_its_cause() {
     let cases: &[(Change, &[Cause])] = &[
         (|o| stop(o, 2, Liveness::Down(STARTING.into())), &[Cause::MemberStarting]),
