@@ -6,7 +6,7 @@ use http::header::{FORWARDED, HOST, ORIGIN, VIA};
 use http::uri::Authority;
 use http::{HeaderName, Request, Version};
 use quorate_core::auth::ROOT_USER;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 /// A proxy or a browser adds one of these. Its address and its certificate say nothing about who made the request.
@@ -25,13 +25,15 @@ pub struct DirectCaller {
 }
 
 impl DirectCaller {
-    /// `port` is the listener's, or `None` for a Unix socket.
-    pub fn of<B>(request: &Request<B>, connection: &Connection, port: Option<u16>) -> Option<Self> {
+    /// `listener` is `None` for a Unix socket.
+    pub fn of<B>(request: &Request<B>, connection: &Connection, listener: Option<SocketAddr>) -> Option<Self> {
         if connection.scope != Scope::Any || RELAY_HEADERS.iter().any(|name| request.headers().contains_key(name)) {
             return None;
         }
-        let is_loopback = match connection.remote {
-            Remote::Tcp(address) => address.ip().is_loopback(),
+        // A connection to one of the machine's own addresses also comes from that address.
+        let is_own = |ip: IpAddr| ip.is_loopback() || listener.is_some_and(|listener| listener.ip() == ip);
+        let is_from_machine = match connection.remote {
+            Remote::Tcp(address) => is_own(address.ip()),
             Remote::Unix => true,
         };
         let header = |name: HeaderName| Authority::try_from(request.headers().get(name)?.as_bytes()).ok();
@@ -43,12 +45,14 @@ impl DirectCaller {
             None => request.version() == Version::HTTP_11,
         };
         // A TCP proxy on this machine changes nothing, but its clients have dialed another address.
+        let port = listener.map(|listener| listener.port());
         let implied_port = port.map(|_| if connection.encrypted { 443 } else { 80 });
+        let is_own_host = |host: &str| host == "localhost" || host.trim_matches(['[', ']']).parse().is_ok_and(is_own);
         let has_dialed_listener =
-            dialed.is_some_and(|dialed| is_loopback_host(dialed.host()) && dialed.port_u16().or(implied_port) == port);
+            dialed.is_some_and(|dialed| is_own_host(dialed.host()) && dialed.port_u16().or(implied_port) == port);
         Some(Self {
             common_name: connection.common_name.clone(),
-            is_local: is_loopback && is_unchanged && has_dialed_listener,
+            is_local: is_from_machine && is_unchanged && has_dialed_listener,
         })
     }
 
@@ -60,13 +64,13 @@ impl DirectCaller {
     }
 }
 
-fn is_loopback_host(host: &str) -> bool {
-    host == "localhost" || host.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn loopback_listener() -> Option<SocketAddr> {
+        "127.0.0.1:2379".parse().ok()
+    }
 
     fn connection(from: &str, common_name: Option<&str>, scope: Scope) -> Connection {
         let remote = from.parse().map_or(Remote::Unix, Remote::Tcp);
@@ -75,17 +79,24 @@ mod tests {
 
     #[test]
     fn a_local_caller_has_dialed_the_listener_from_this_machine() {
-        for (from, dialed, port, expected) in [
-            ("127.0.0.1:9", "127.0.0.1:2379", Some(2379), true),
-            ("[::1]:9", "[::1]:2379", Some(2379), true),
-            ("unix", "localhost", None, true),
-            ("192.0.2.1:9", "127.0.0.1:2379", Some(2379), false),
-            ("127.0.0.1:9", "127.0.0.1:23790", Some(2379), false),
-            ("127.0.0.1:9", "gateway.test:2379", Some(2379), false),
-            ("unix", "localhost:23790", None, false),
+        for (from, dialed, listener, expected) in [
+            ("127.0.0.1:9", "127.0.0.1:2379", "0.0.0.0:2379", true),
+            ("[::1]:9", "[::1]:2379", "[::1]:2379", true),
+            ("unix", "localhost", "unix", true),
+            ("192.0.2.1:9", "192.0.2.1:2379", "192.0.2.1:2379", true),
+            ("192.0.2.1:9", "127.0.0.1:2379", "0.0.0.0:2379", false),
+            ("127.0.0.1:9", "127.0.0.1:23790", "127.0.0.1:2379", false),
+            ("127.0.0.1:9", "gateway.test:2379", "127.0.0.1:2379", false),
+            ("unix", "localhost:23790", "unix", false),
+            // Another machine, a proxy on that one, and proxies on this one at another port and another address.
+            ("192.0.2.2:9", "192.0.2.1:2379", "192.0.2.1:2379", false),
+            ("192.0.2.2:9", "192.0.2.2:2379", "192.0.2.1:2379", false),
+            ("192.0.2.1:9", "192.0.2.1:23790", "192.0.2.1:2379", false),
+            ("192.0.2.1:9", "192.0.2.3:2379", "192.0.2.1:2379", false),
         ] {
             let request = Request::post("/").header(HOST, dialed).body(()).unwrap();
-            let caller = DirectCaller::of(&request, &connection(from, None, Scope::Any), port).unwrap();
+            let caller =
+                DirectCaller::of(&request, &connection(from, None, Scope::Any), listener.parse().ok()).unwrap();
             assert_eq!(caller.is_local, expected, "{from} to {dialed}");
         }
     }
@@ -101,7 +112,7 @@ mod tests {
         ] {
             let mut request = Request::post("http://127.0.0.1:2379/").version(version).body(()).unwrap();
             request.headers_mut().extend(original.map(|original| (DIALED_HEADER, original.parse().unwrap())));
-            let caller = DirectCaller::of(&request, &connection("127.0.0.1:9", None, Scope::Any), Some(2379));
+            let caller = DirectCaller::of(&request, &connection("127.0.0.1:9", None, Scope::Any), loopback_listener());
             assert_eq!(caller.map(|caller| caller.is_local), expected, "{case}");
         }
     }
@@ -110,7 +121,7 @@ mod tests {
     fn a_certificate_counts_only_if_nothing_relayed_the_request() {
         let is_admin = |name, scope, header: &str| {
             let request = Request::post("/").header(header, "x").body(()).unwrap();
-            let caller = DirectCaller::of(&request, &connection("192.0.2.1:9", Some(name), scope), Some(2379));
+            let caller = DirectCaller::of(&request, &connection("192.0.2.1:9", Some(name), scope), loopback_listener());
             caller.is_some_and(|caller| caller.has_admin_certificate(&["member".into()]))
         };
         assert_eq!(["root", "member", "app"].map(|name| is_admin(name, Scope::Any, "accept")), [true, true, false]);

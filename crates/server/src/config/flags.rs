@@ -549,7 +549,13 @@ pub const FLAGS: &[Flag] = &[
         "Continuously archive keyspaces without a zone limit to this s3://, gs://, az:// or file:// URL",
     ),
     used("backup-retention", "168h", Duration, Backup, "How far back a restore can go; 0 keeps everything"),
-    used("backup-base-interval", "24h", Duration, Backup, "Longest time between base snapshots in the archive"),
+    used(
+        "backup-base-interval",
+        "24h",
+        Duration,
+        Backup,
+        "Longest time between base snapshots of a keyspace that changes",
+    ),
     used(
         "backup-buffer-bytes",
         "1073741824",
@@ -873,7 +879,7 @@ pub const FLAGS: &[Flag] = &[
         "",
         Urls,
         Monitoring,
-        "Additional URLs on which to serve /metrics and the health endpoints",
+        "Additional URLs on which to serve /metrics, /debug and the health endpoints",
     ),
     used("metrics", "basic", Text, Monitoring, "Level of detail: basic, or extensive (adds gRPC latency histograms)"),
     used("enable-pprof", "false", Bool, Monitoring, "Serve profiles and memory statistics under /debug/pprof"),

@@ -15,6 +15,7 @@ use futures::future::{BoxFuture, ready};
 use http::{Request, Response, StatusCode, Version};
 use http_body_util::BodyExt;
 use quorate_node::budget::CALL_BYTES;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use tower::ServiceExt;
 
@@ -29,8 +30,8 @@ pub struct Dispatcher {
     pub keyspace_domain: Option<Arc<str>>,
     /// Set if the connection was opened before the member was ready, and its listener depends on that.
     pub readiness: Option<Readiness>,
-    /// The listener's port, or `None` for a Unix socket.
-    pub port: Option<u16>,
+    /// The listener's address, or `None` for a Unix socket.
+    pub listener: Option<SocketAddr>,
 }
 
 impl Dispatcher {
@@ -98,7 +99,7 @@ impl Handler for Dispatcher {
         let not_ready = self.readiness.as_ref().filter(|readiness| !readiness.is_ready()).cloned().map(NotReady);
         // Other calls do not need it, and should not pay for it.
         if (not_ready.is_some() || !is_grpc || request.uri().path().starts_with("/quorate.v1."))
-            && let Some(caller) = DirectCaller::of(&request, &self.peer, self.port)
+            && let Some(caller) = DirectCaller::of(&request, &self.peer, self.listener)
         {
             request.extensions_mut().insert(caller);
         }

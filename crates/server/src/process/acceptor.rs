@@ -63,7 +63,7 @@ pub struct Acceptor {
     /// Set in the copy that serves a listener, if that depends on the member being ready.
     readiness: Option<Readiness>,
     /// Set in the copy that serves a TCP listener.
-    port: Option<u16>,
+    address: Option<SocketAddr>,
     tasks: TaskTracker,
     /// Cancelled to stop accepting and let in-flight requests finish.
     stop: CancellationToken,
@@ -90,7 +90,7 @@ impl Acceptor {
             probes: Arc::new(Semaphore::new(PROBE_CONNECTIONS_MAX)),
             tunnels: Arc::new(Semaphore::new(TUNNELS_MAX)),
             readiness: None,
-            port: None,
+            address: None,
             tasks: TaskTracker::new(),
             stop,
             force_close: CancellationToken::new(),
@@ -118,7 +118,7 @@ impl Acceptor {
     }
 
     async fn accept(mut self, mut listener: Listener) {
-        self.port = listener.address().parse().ok().map(|address: SocketAddr| address.port());
+        self.address = listener.address().parse().ok();
         if let Some(readiness) = &self.readiness {
             tokio::select! {
                 () = self.stop.cancelled() => return,
@@ -349,7 +349,7 @@ impl Acceptor {
         let Some(stream) = stream else { return };
         let dispatcher = Dispatcher {
             readiness,
-            port: self.port,
+            listener: self.address,
             gate: Arc::clone(&self.gate),
             serves,
             peer: Arc::new(peer),

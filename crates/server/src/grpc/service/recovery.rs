@@ -60,7 +60,7 @@ fn check_administrator(ctx: &RequestContext) -> Result<(), Status> {
     }
     Err(Status::permission_denied(
         "quorate: authentication is off, so this needs a direct connection to a member: from its own `quorate` binary \
-         to a loopback address or Unix socket in its --listen-client-urls, or with --client-cert-auth and a certificate \
-         for root",
+         to an address in its --listen-client-urls (127.0.0.1 for 0.0.0.0), or with --client-cert-auth and a \
+         certificate for root",
     ))
 }
