@@ -18,7 +18,7 @@ pub(super) fn scalar(object: &Object<'_>) -> Option<String> {
         "$oid" | "$uuid" | "$symbol" | "$numberInt" | "$numberLong" | "$numberDouble" | "$numberDecimal" => {
             string(json).map(Cow::into_owned)
         }
-        "$date" => string(json).map(Cow::into_owned).or_else(|| {
+        "$date" => string(json).map(|time| without_trailing_zeros(&time)).or_else(|| {
             let millis = Object::parse(json).map_or(Some(json.into()), |inner| string(inner.get("$numberLong")?))?;
             millis.parse().ok().map(date)
         }),
@@ -46,7 +46,14 @@ fn date(unix_millis: i64) -> String {
     let time = OffsetDateTime::from_unix_timestamp(unix_millis.div_euclid(1000));
     let Some(time) = time.ok().filter(|time| (0..=9999).contains(&time.year())) else { return unix_millis.to_string() };
     let (hour, minute, second) = time.to_hms();
-    let fraction = format!(".{:03}", unix_millis.rem_euclid(1000));
-    let fraction = fraction.trim_end_matches('0').trim_end_matches('.');
-    format!("{}T{hour:02}:{minute:02}:{second:02}{fraction}Z", time.date())
+    let millis = unix_millis.rem_euclid(1000);
+    without_trailing_zeros(&format!("{}T{hour:02}:{minute:02}:{second:02}.{millis:03}Z", time.date()))
+}
+
+/// mongoexport shortens the fraction of a second, but other exporters do not.
+fn without_trailing_zeros(time: &str) -> String {
+    match time.strip_suffix('Z').filter(|time| time.contains('.')) {
+        Some(time) => format!("{}Z", time.trim_end_matches('0').trim_end_matches('.')),
+        None => time.to_owned(),
+    }
 }
