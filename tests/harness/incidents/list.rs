@@ -32,6 +32,9 @@ pub struct Incident {
     pub(super) victim: Option<Role>,
     /// A phrase of the first finding of `check health`, which must also name the victim. `None` checks nothing.
     pub(super) finding: Option<&'static str>,
+    /// Whether `check health` cannot see the fault of a member without a replica, which writes nothing and follows only the
+    /// default keyspace's leader.
+    pub(super) finding_needs_replica: bool,
     pub(super) prominence: Prominence,
     pub(super) cause: Cause,
 }
@@ -65,6 +68,7 @@ macro_rules! incident {
             equipment: Equipment::Nothing,
             victim: $victim,
             finding: None,
+            finding_needs_replica: false,
             prominence: Prominence::Applications,
             cause: |scene| Box::pin($function(scene)),
         }
@@ -82,6 +86,10 @@ impl Incident {
 
     const fn reported_as(self, phrase: &'static str) -> Incident {
         Incident { finding: Some(phrase), ..self }
+    }
+
+    const fn only_at_a_replica(self) -> Incident {
+        Incident { finding_needs_replica: true, ..self }
     }
 
     const fn sick(self) -> Incident {
@@ -131,13 +139,14 @@ pub const INCIDENTS: &[Incident] = &[
     incident!(follower_deaf = drop_received_packets(Follower), "A follower reaches its peers, but hears nothing")
         .reported_as("is cut off").sick(),
     incident!(link_cut = cut_link_to_leader(Follower), "A follower loses its link to the leader")
-        .reported_as("is cut off").sick(),
+        .reported_as("is cut off").only_at_a_replica().sick(),
     incident!(follower_small_mtu = drop_large_packets(Follower), "A follower's path drops large packets")
         .reported_as("large packets").sick(),
     incident!(follower_port_blocked = block_peer_port(Follower), "A follower's peer port is blocked")
         .reported_as("lacks a connection").sick(),
     incident!(short_outages = interrupt_links(Follower), "A follower's links are down for 2.5 s, three times").sick(),
-    incident!(follower_slow_disk = slow_syncs(Follower), "A follower's fsyncs take 3 s").reported_as("fsync").sick(),
+    incident!(follower_slow_disk = slow_syncs(Follower), "A follower's fsyncs take 3 s")
+        .reported_as("fsync").only_at_a_replica().sick(),
     incident!(follower_full = fill_disk(Follower), "A follower's disk is full")
         .with(Equipment::Disks).reported_as("disk"),
     incident!(follower_frozen = freeze(Follower), "A follower freezes").reported_as("is down").in_summary(),

@@ -99,7 +99,8 @@ struct Health {
 
 impl Health {
     fn new(scene: &Scene, incident: &Incident) -> Option<Health> {
-        let phrase = incident.finding.filter(|_| scene.target != Target::Etcd)?;
+        let is_hidden = incident.finding_needs_replica && scene.target == Target::NoReplica;
+        let phrase = incident.finding.filter(|_| scene.target != Target::Etcd && !is_hidden)?;
         Some(Health {
             binary: scene.target.server()?.binary().to_owned(),
             endpoints: scene.cluster.endpoints().join(","),

@@ -434,6 +434,12 @@ impl Node {
         self.running().group.peers().open_tunnel(member).await.map_err(io::Error::other)
     }
 
+    /// Reports that a tunnel to `member` has stopped responding, so that this member tests the path.
+    #[doc(hidden)]
+    pub fn report_late_tunnel(&self, member: MemberId) {
+        self.running().group.peers().report_late_tunnel(member);
+    }
+
     /// Receives the streams that other members open. `handler` must not block. Only the first call has an effect.
     #[doc(hidden)]
     pub fn set_tunnel_handler(&self, handler: impl Fn(Box<dyn ByteStream>) + Send + Sync + 'static) {

@@ -25,14 +25,14 @@ pub(super) struct Comparison<'a> {
 
 impl Comparison<'_> {
     /// Whether a write that took this member `own_micros` was much faster on a majority. Only a voter that has written
-    /// at about the same time, give or take `slack_micros`, can tell.
+    /// at about the same time, give or take `slack_micros`, can tell. The idle ones abstain, because in a large cluster
+    /// they are often the majority.
     pub fn has_slow_disk(&self, own_micros: u64, slack_micros: u64) -> bool {
-        let is_much_faster = |report: &&MemberCondition| {
-            report.sync_age_micros <= own_micros.saturating_add(slack_micros)
-                && report.sync_micros.saturating_mul(SLOW_FACTOR) < own_micros
-        };
-        let faster = self.other_voters().filter_map(|voter| self.reports.get(&voter)).filter(is_much_faster);
-        own_micros > FLOOR_MICROS && faster.count() >= self.majority()
+        let reports = self.other_voters().filter_map(|voter| self.reports.get(&voter));
+        let (idle, writing): (Vec<_>, Vec<_>) =
+            reports.partition(|report| report.sync_age_micros > own_micros.saturating_add(slack_micros));
+        let faster = writing.iter().filter(|report| report.sync_micros.saturating_mul(SLOW_FACTOR) < own_micros);
+        own_micros > FLOOR_MICROS && faster.count() > (self.voters.len() - idle.len()) / 2
     }
 
     /// Whether this member lacks working links to a majority, while a voter that it hears from has them without it.

@@ -144,6 +144,8 @@ impl Reports {
 fn a_disk_is_slow_only_beside_a_much_faster_majority() {
     let three = || Reports::healthy(3);
     let slow = |report: &mut MemberCondition| report.sync_micros = 200 * MS;
+    let idle = |report: &mut MemberCondition| report.sync_age_micros = 5000 * MS;
+    let two_of_five_idle = || Reports::healthy(5).member(4, idle).member(5, idle);
     for (case, reports, own_ms, expected) in [
         ("slow", three(), 300, true),
         ("below the floor", three(), 40, false),
@@ -151,8 +153,13 @@ fn a_disk_is_slow_only_beside_a_much_faster_majority() {
         ("two of five are slow", Reports::healthy(5).member(2, slow), 300, true),
         ("it also delays its tasks", three().member(1, |it| it.scheduling_micros = 100 * MS), 300, true),
         ("another is down", three().down(3), 300, false),
-        ("another is idle", three().member(2, |it| it.sync_age_micros = 5000 * MS), 300, false),
-        ("idle since the write that hangs", three().member(2, |it| it.sync_age_micros = 5000 * MS), 5000, true),
+        ("another is idle", three().member(2, idle), 300, false),
+        ("both others are idle", three().member(2, idle).member(3, idle), 300, false),
+        ("two of five are idle", two_of_five_idle(), 300, true),
+        ("two are idle, and one is down", two_of_five_idle().down(3), 300, false),
+        ("two are idle, and one is slow", two_of_five_idle().member(3, slow), 300, false),
+        ("two of five are down", Reports::healthy(5).down(4).down(5), 300, false),
+        ("idle since the write that hangs", three().member(2, idle), 5000, true),
         ("two voters", Reports::healthy(2), 300, false),
         ("one voter", Reports::healthy(1), 300, false),
     ] {

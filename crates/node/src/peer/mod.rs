@@ -512,6 +512,13 @@ impl Peers {
         connection::open_tunnel(self.env.as_ref(), &dial, &self.urls(member)).await
     }
 
+    /// Makes the next probe of `member` test whether large packets reach it.
+    pub(crate) fn report_late_tunnel(&self, member: MemberId) {
+        if let Some(peer) = self.members.lock().get(&member) {
+            peer.link.traffic.has_late_tunnel.store(true, Ordering::Relaxed);
+        }
+    }
+
     /// A member's peer URLs, or none if it is unknown.
     pub(crate) fn urls(&self, member: MemberId) -> Vec<String> {
         self.members.lock().get(&member).map(|peer| peer.urls.lock().in_dial_order()).unwrap_or_default()

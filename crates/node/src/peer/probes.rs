@@ -129,7 +129,9 @@ impl Prober<'_> {
         let mut is_suspect = false;
         while let Some(traffic) = self.traffic() {
             sleep(self.election / CHECKS_PER_ELECTION).await;
-            let needs_padding = conditions.may_drop_large_packets(self.peer);
+            // A tunnel has its own connection, so a small probe would not wait behind what has blocked it.
+            let has_late_tunnel = traffic.has_late_tunnel.swap(false, Relaxed);
+            let needs_padding = has_late_tunnel || conditions.may_drop_large_packets(self.peer);
             is_suspect |= traffic.has_sent_large_write.swap(false, Relaxed);
             if !(is_suspect || needs_padding) || conditions.is_down(self.peer) {
                 continue;

@@ -38,6 +38,8 @@ pub(crate) struct Traffic {
     pub(super) connection_broke: Notify,
     /// Set by a write that may have needed a large packet.
     pub(super) has_sent_large_write: AtomicBool,
+    /// Set if a tunnel to the peer has stopped responding. A large packet may have blocked it.
+    pub(super) has_late_tunnel: AtomicBool,
     disconnections: AtomicU64,
     round_trips: Histogram,
     network_round_trip: Mutex<RoundTrip>,
@@ -60,6 +62,7 @@ impl Default for Traffic {
             refuses_connections: AtomicBool::new(false),
             connection_broke: Notify::new(),
             has_sent_large_write: AtomicBool::new(false),
+            has_late_tunnel: AtomicBool::new(false),
             disconnections: AtomicU64::new(0),
             round_trips: Histogram::doubling(0.000_1, 16),
             network_round_trip: Mutex::default(),

@@ -38,7 +38,10 @@ impl LocalKeyspace {
     /// Who serves a call on a keyspace of which this member has no replica, and that has found none for `waited`.
     pub fn route_without_replica(&self, demand: Demand, others: Others, waited: Duration) -> Route {
         let of_call = Contact::after(waited, self.running.config.election_timeout);
-        who_serves(ReplicaState::Absent, self.running.group.condition().contact.max(of_call), demand, others)
+        let condition = self.running.group.condition();
+        // An idle default keyspace stays in touch over a path that cannot carry a client's writes.
+        let of_member = if condition.loses_entries() { Contact::CutOff } else { Contact::InTouch };
+        who_serves(ReplicaState::Absent, condition.contact.max(of_member).max(of_call), demand, others)
     }
 
     /// The need of a renewal that waits at this replica.

@@ -9,7 +9,7 @@ use crate::fleet::alarms;
 use crate::fleet::recovered::disqualification;
 use crate::fleet::replicas::Replicas;
 use crate::fleet::storage::ReplicaStorage;
-use crate::keyspace::Group;
+use crate::keyspace::{Group, Stall};
 use crate::peer::Peers;
 use crate::raft;
 use crate::replica::Replica;
@@ -103,6 +103,14 @@ fn log_end(log: &GroupLog) -> Option<LogPosition> {
     log.state().last.map(|(term, index)| LogPosition { term, index })
 }
 
+/// Prefers the cause to the symptom, because health shows the fault of only the default keyspace's replica.
+fn describe_stall(group: &Group) -> Option<String> {
+    Some(match (group.stall()?, group.condition().fault) {
+        (Stall::NotApplying, Some(fault)) => fault.to_string(),
+        (stall, _) => stall.to_string(),
+    })
+}
+
 fn report(replica: &Replica, catalog: &Catalog, config: &Config) -> Result<ReplicaReport, Error> {
     let group = &replica.group;
     let role = replica.group.role();
@@ -116,7 +124,7 @@ fn report(replica: &Replica, catalog: &Catalog, config: &Config) -> Result<Repli
         id: replica.id,
         last_log: log_end(&group.log).filter(|_| failure.is_none()),
         failure: failure.unwrap_or_default(),
-        stall: group.stall().map(|stall| stall.to_string()).unwrap_or_default(),
+        stall: describe_stall(group).unwrap_or_default(),
         is_receiving_snapshot: group.is_receiving_snapshot(),
         has_leader: group.has_leader(),
         split_brain: group.raft.lineage.split_brain().unwrap_or_default(),

@@ -182,6 +182,7 @@ impl Monitor {
             Ok(outcome) => outcome,
             Err(_elapsed) => {
                 self.tunnel.send_modify(|tunnel| tunnel.liveness = Liveness::Unresponsive);
+                self.node.report_late_tunnel(self.member);
                 heartbeat.await
             }
         };
