@@ -76,7 +76,7 @@ impl Evaluator<'_> {
             problems.push((
                 severity,
                 Cause::BackupLag,
-                format!("has not archived the writes of the last {}s", lag.as_secs()),
+                format!("has not uploaded the writes of the last {}s to the backup", lag.as_secs()),
                 remedy,
             ));
         }

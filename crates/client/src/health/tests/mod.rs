@@ -125,8 +125,14 @@ fn each_problem_has_a_severity_and_a_summary() {
         (|o| fill_keyspace(o, 801), "WARNING keyspace shop has used over 80% of the quota"),
         (|o| fill_keyspace(o, 901), "CRITICAL keyspace shop has used over 90% of the quota"),
         (|o| backup(o).lag_millis = 60_000, "OK 3 of 3 voters up, leader a"),
-        (|o| backup(o).lag_millis = 61_000, "WARNING member a has not archived the writes of the last 61s"),
-        (|o| backup(o).lag_millis = 901_000, "CRITICAL member a has not archived the writes of the last 901s"),
+        (
+            |o| backup(o).lag_millis = 61_000,
+            "WARNING member a has not uploaded the writes of the last 61s to the backup",
+        ),
+        (
+            |o| backup(o).lag_millis = 901_000,
+            "CRITICAL member a has not uploaded the writes of the last 901s to the backup",
+        ),
         (|o| backup(o).error = "denied".into(), "WARNING member a cannot write the backup: denied"),
         (|o| backup(o).last_gap = NOW - 60, "WARNING member a recorded a gap in the backup within the last hour"),
         (|o| backup(o).last_gap = NOW - DAY, "OK 3 of 3 voters up, leader a"),
