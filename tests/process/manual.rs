@@ -36,6 +36,7 @@ const RUN_ELSEWHERE: &[&str] = &[
     "secure-cluster-user",
     "secure-cluster-add",
     "secure-cluster-stop",
+    "replace-member-key",
 ];
 
 /// Recipes that this file runs.

@@ -163,7 +163,7 @@ fn a_mirror_copies_between_two_clusters_with_one_id() {
         home.run(&format!("quorate --endpoints {url}:2379 put a/1 same -w fields | grep ClusterID"))
     });
     assert_eq!(ids[0], ids[1]);
-    home.run("quorate put a/2 new");
+    home.run("quorate context add main --endpoints 127.0.0.1:2379 --use; quorate put a/2 new");
     home.start("quorate make-mirror 127.0.0.2:2379 --prefix a/ --prune >mirror 2>&1 &");
     home.wait_for("quorate --endpoints 127.0.0.2:2379 get a/2", &["new"]);
 }

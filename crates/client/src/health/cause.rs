@@ -76,8 +76,10 @@ causes! {
     MemberStarting = "member_starting", Member, USE_ANOTHER;
     /// A member has no contact with the leader that the others have.
     MemberCutOff = "member_cut_off", Member, "its clients' calls are forwarded, or fail";
-    /// A member runs at other peer URLs than the stored ones. This is only a note unless it is cut off.
+    /// A member is cut off, and runs at other peer URLs than the stored ones.
     MemberMoved = "member_moved", Member, USE_ANOTHER;
+    /// A member is connected, but its flags give other peer URLs than the stored ones.
+    AddressMismatch = "address_mismatch", Member, NO_IMPACT;
     /// The old ID of a member that has rejoined is still listed.
     MemberRejoined = "member_rejoined", Member, NO_IMPACT;
     /// A voter is receiving a snapshot.

@@ -79,7 +79,7 @@ impl Evaluator<'_> {
         let remedy = "After their next restart, members dial the stored URLs. If those are wrong, run `quorate member \
                       update ID --peer-urls URLS`. Otherwise correct --initial-advertise-peer-urls";
         let message = format!("member {} {moved}", member.label());
-        self.add(Severity::Ok, Cause::MemberMoved, message, remedy).member = Some(member.label());
+        self.add(Severity::Ok, Cause::AddressMismatch, message, remedy).member = Some(member.label());
     }
 
     fn errors(&mut self, member: &MemberObservation) {

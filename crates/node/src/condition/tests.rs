@@ -158,7 +158,7 @@ fn a_disk_is_slow_only_beside_a_much_faster_majority() {
         ("two of five are idle", two_of_five_idle(), 300, true),
         ("two are idle, and one is down", two_of_five_idle().down(3), 300, false),
         ("two are idle, and one is slow", two_of_five_idle().member(3, slow), 300, false),
-        ("two of five are down", Reports::healthy(5).down(4).down(5), 300, false),
+        ("one of five is slow, and one is down", Reports::healthy(5).member(4, slow).down(5), 300, false),
         ("idle since the write that hangs", three().member(2, idle), 5000, true),
         ("two voters", Reports::healthy(2), 300, false),
         ("one voter", Reports::healthy(1), 300, false),

@@ -10,13 +10,14 @@ fn change_address(observation: &mut Observation) {
     report(observation).peer_url_mismatch = Some(mismatch);
 }
 
+/// The flag is often out of date after `member update`.
 #[test]
-fn a_wrong_address_is_noted_before_it_cuts_a_member_off() {
+fn another_address_is_only_a_note_while_the_member_is_connected() {
     let mut observation = healthy();
     change_address(&mut observation);
     let findings = evaluate(&observation, &Thresholds::default()).findings;
     let found: Vec<_> = findings.iter().map(|finding| (finding.severity, finding.cause)).collect();
-    assert_eq!(found, [(Severity::Ok, Cause::MemberMoved)]);
+    assert_eq!(found, [(Severity::Ok, Cause::AddressMismatch)]);
 }
 
 #[test]
@@ -55,8 +56,6 @@ fn one_fault_gives_one_finding_with_its_cause() {
             },
             &[Cause::SplitBrain],
         ),
-        // The flag is often out of date after `member update`.
-        (change_address, &[]),
         (
             |o| {
                 change_address(o);
