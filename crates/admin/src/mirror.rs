@@ -180,8 +180,8 @@ impl Mirroring {
     /// Mirrors until the future is dropped. Once both clusters have responded, it waits out their outages.
     ///
     /// # Errors
-    /// A cluster is unavailable at the start, a request is rejected, the watch fails, or either side is replaced. The
-    /// mirror would change the keys that it copies.
+    /// A cluster is unavailable at the start, a request is rejected, the watch fails, or either side is replaced. It
+    /// also fails if the mirror would change the keys that it copies.
     pub async fn run(&self) -> Result<!, Error> {
         [&self.from, &self.to].iter().for_each(|side| side.cluster_id.store(0, Relaxed));
         self.check_clusters().await?;

@@ -29,32 +29,6 @@ mod nightly {
         applications_notice_a_lost_quorum_and_recover(Target::Etcd).await;
     }
 
-    async fn assert_health_names_the_cause(incident: &str, target: Target) {
-        let incident = Incident::find(incident).unwrap();
-        let Some(outcome) = incidents::run(incident, target, false, &[Application::Rust], None).await else { return };
-        assert_eq!(outcome.misdiagnosis, None);
-    }
-
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn a_hung_data_disk_is_named_for_a_named_keyspace() {
-        assert_health_names_the_cause("leader_disk_hangs", Target::Keyspace).await;
-    }
-
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn a_hung_disk_is_named_although_half_of_the_members_are_idle() {
-        assert_health_names_the_cause("leader_only_disk_hangs", Target::NoReplica).await;
-    }
-
-    /// Only the Go client makes the member forward its calls.
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn a_member_that_only_forwards_notices_that_its_path_drops_large_packets() {
-        let incident = Incident::find("follower_small_mtu").unwrap();
-        let Some(outcome) = incidents::run(incident, Target::NoReplica, false, &[Application::Go], None).await else {
-            return;
-        };
-        assert_eq!(outcome.misdiagnosis, None);
-    }
-
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn calls_with_passwords_stay_linearizable_when_the_leader_is_cut_off() {
         let incident = Incident::find("leader_cut_off").unwrap();
@@ -64,5 +38,32 @@ mod nightly {
         let calls = outcome.harm[&Application::Rust].calls.expect("steady calls");
         assert!(calls.failed < calls.sent, "{calls:?}");
         assert!(outcome.violations.is_empty(), "{:?}", outcome.violations);
+    }
+
+    /// The health check has only two seconds for each member.
+    mod alone {
+        use super::*;
+
+        async fn assert_health_names_the_cause(incident: &str, target: Target, application: Application) {
+            let incident = Incident::find(incident).unwrap();
+            let Some(outcome) = incidents::run(incident, target, false, &[application], None).await else { return };
+            assert_eq!(outcome.misdiagnosis, None);
+        }
+
+        #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+        async fn a_hung_data_disk_is_named_for_a_named_keyspace() {
+            assert_health_names_the_cause("leader_disk_hangs", Target::Keyspace, Application::Rust).await;
+        }
+
+        #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+        async fn a_hung_disk_is_named_although_half_of_the_members_are_idle() {
+            assert_health_names_the_cause("leader_only_disk_hangs", Target::NoReplica, Application::Rust).await;
+        }
+
+        /// The Rust client would go to the replicas by itself.
+        #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+        async fn a_member_that_only_forwards_notices_that_its_path_drops_large_packets() {
+            assert_health_names_the_cause("follower_small_mtu", Target::NoReplica, Application::Go).await;
+        }
     }
 }
