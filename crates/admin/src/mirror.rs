@@ -232,7 +232,8 @@ impl Mirroring {
             response => response?,
         };
         self.to.check(destination.header)?;
-        let (from, to) = (source.header.unwrap_or_default(), destination.header.unwrap_or_default());
+        let from = source.header.unwrap_or_default();
+        let to = destination.header.unwrap_or_default();
         let is_inside = target.starts_with(&self.prefix);
         let overlaps = (is_inside || self.prefix.starts_with(target))
             && from.cluster_id == to.cluster_id

@@ -105,7 +105,8 @@ mod slow {
         archive.recover(&cluster, &["--yes", "--from", &archive.url()], true, "Keyspace default recovered");
         archive.write_all(&cluster, &["default"], "second").await;
 
-        let (id, time) = (empty["id"].as_str().unwrap(), empty["windows"][0]["end"]["time"].as_str().unwrap());
+        let id = empty["id"].as_str().unwrap();
+        let time = empty["windows"][0]["end"]["time"].as_str().unwrap();
         let key = archive.key_flag();
         let report = archive.restore_report(&[&key]);
         assert!(!report.contains(id), "{report}");

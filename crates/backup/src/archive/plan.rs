@@ -125,7 +125,7 @@ impl Plan {
 fn is_stand_in(catalogs: &[Catalog], keyspaces: &[Arc<Keyspaces>], catalog: &Catalog) -> bool {
     let has_keyspaces =
         keyspaces.iter().any(|named| named.timeline == catalog.home.timeline() && !named.known.is_empty());
-    let has_writes = catalog.spans().iter().any(|span| span.end_revision > Revision::new(1));
+    let has_writes = catalog.spans().iter().any(|span| span.end_revision > Revision::INITIAL);
     let began = |catalog: &Catalog, cause| catalog.origin.is_some_and(|origin| origin.cause == cause);
     began(catalog, Cause::Created)
         && !has_keyspaces
